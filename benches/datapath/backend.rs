@@ -16,6 +16,7 @@ use super::daemon;
 use super::harness::fio::{self, Fio};
 use super::harness::load::{self, Sample};
 use super::harness::scratch::{Program, Scratch, finish};
+use super::harness::sealblk::Sealblk;
 use super::harness::workload::Workload;
 use super::harness::{Outcome, listening, machine};
 use super::peer::Peer;
@@ -125,7 +126,8 @@ impl Backend {
 
     fn start(kind: &Kind, disk: &Path, scratch: &Scratch, setting: &Setting) -> Outcome<Self> {
         eprintln!("  starting {}", kind.name);
-        let (size, this) = (setting.size, Path::new(env!("CARGO_BIN_EXE_sealblk")));
+        let size = setting.size;
+        let this = &Sealblk::under_test()?.path;
         let (running, how) = match &kind.make {
             Make::Sealblk { encrypted, binary } => {
                 let binary = binary.as_deref().unwrap_or(this);
@@ -196,7 +198,7 @@ impl Server {
 
 fn renew_sums(volume: &Path) -> Outcome<()> {
     for state in ["off", "on"] {
-        let mut set = Command::new(env!("CARGO_BIN_EXE_sealblk"));
+        let mut set = Command::new(Sealblk::under_test()?.path);
         finish(set.args(["volume", "set", "--sums", state]).arg(volume), "none: build sealblk")?;
     }
     Ok(())

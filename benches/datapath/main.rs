@@ -7,7 +7,9 @@
 //! Beside these stands a back end on a ready-made [`daemon`]. That one is also [killed](killed), as is sealblk.
 //!
 //! Any further back end takes part as a [`peer`]. **The aim** is that sealblk's default disk, with encryption and
-//! checksums, is ahead of each peer, such as SPDK, in every workload.
+//! checksums, has 1.05 times the rate of each peer, such as SPDK, in every workload.
+//!
+//! The guest and `fio` have huge pages if the host has reserved some: `sysctl vm.nr_hugepages=1024` is enough for SPDK, too.
 //!
 //! It runs on a disk and then on tmpfs, where only CPU time counts. [`setting`] lists the environment variables.
 
@@ -74,5 +76,5 @@ fn run() -> Outcome<()> {
 fn aims(kinds: &[Kind]) -> Vec<Aim> {
     let Some(backend) = kinds.iter().position(|kind| kind.id == backend::DEFAULT_DISK) else { return Vec::new() };
     let peers = (0..kinds.len()).filter(|&index| kinds[index].is_peer());
-    peers.map(|baseline| Aim { backend, baseline, ratio_min: 1.0 }).collect()
+    peers.map(|baseline| Aim { backend, baseline, ratio_min: 1.05 }).collect()
 }

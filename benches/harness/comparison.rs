@@ -1,6 +1,7 @@
 //! Back ends beside each other: each round gives every workload to every back end, in an order that changes from round to
 //! round. The machine drifts, so what counts is the ratio within a round.
 
+use super::guest_memory::has_huge_pages;
 use super::load::Sample;
 use super::rounds::order;
 use super::scratch::Scratch;
@@ -74,13 +75,14 @@ impl Comparison<'_> {
     /// `samples` are by workload, back end and round.
     fn print(&self, samples: &[Vec<Vec<Sample>>]) {
         println!(
-            "\n{} on {} ({}): {} rounds of {} s, disks of {} MiB; {}, Linux {}",
+            "\n{} on {} ({}): {} rounds of {} s, disks of {} MiB, {} pages; {}, Linux {}",
             self.title,
             if self.scratch.tmpfs { "tmpfs" } else { "disk" },
             self.scratch.place().display(),
             self.rounds,
             self.seconds,
             self.size >> 20,
+            if has_huge_pages() { "huge" } else { "ordinary" },
             machine::processor(),
             machine::kernel(),
         );

@@ -9,6 +9,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::Outcome;
+use super::guest_memory::has_huge_pages;
 use super::load::Sample;
 use super::scratch::Program;
 use super::workload::Workload;
@@ -57,6 +58,7 @@ impl Fio {
             &format!("--runtime={}ms", (seconds * 1000.0) as u64),
             "--time_based",
             "--group_reporting",
+            if has_huge_pages() { "--iomem=mmaphuge" } else { "--iomem=malloc" },
         ])?;
         let part = &result[if workload.write { "write" } else { "read" }];
         let number = |value: &Value| value.as_f64().ok_or("fio's JSON is not as fio 3 writes it");

@@ -1,59 +1,58 @@
-//! The front end of libblkio, connected to a vhost-user-blk socket.
+//! A minimal front end, connected to a vhost-user-blk socket.
+//!
+//! libblkio cannot take its place: it has no huge pages, and needs a feature of the protocol that SPDK lacks.
 
 use std::path::Path;
 
-use blkio::{Blkio, Blkioq};
+use vhost::VhostBackend;
+use vhost::vhost_user::message::{VhostUserProtocolFeatures, VhostUserVirtioFeatures};
+use vhost::vhost_user::{Frontend, VhostUserFrontend};
+use virtio_bindings::virtio_blk::{VIRTIO_BLK_F_FLUSH, VIRTIO_BLK_F_MQ};
+use virtio_bindings::virtio_config::VIRTIO_F_VERSION_1;
+use virtio_bindings::virtio_ring::VIRTIO_RING_F_EVENT_IDX;
 
 use super::Outcome;
-use super::random::Random;
+use super::guest_memory::GuestMemory;
+use super::virtqueue::Virtqueue;
 use super::workload::Workload;
 
-/// A connection with its queues, and a buffer for each request that may be in flight.
+/// A connection with its queues.
 pub struct FrontEnd {
-    pub queues: Vec<Blkioq>,
-    pub buffers: Vec<Vec<Buffer>>,
-    // The last: it holds the memory of the buffers.
-    _driver: Blkio,
+    pub queues: Vec<Virtqueue>,
+    _connection: Frontend,
+    // The last: the queues point into it.
+    _memory: GuestMemory,
 }
 
 impl FrontEnd {
     pub fn connect(socket: &Path, workload: &Workload) -> Outcome<Self> {
-        let told = |error: blkio::Error| format!("{}: {}", socket.display(), error.message());
-        let mut driver = Blkio::new("virtio-blk-vhost-user").map_err(told)?;
-        driver.set_str("path", socket.to_str().ok_or("a path that is not UTF-8")?).map_err(told)?;
-        driver.set_bool("read-only", !workload.write).map_err(told)?;
-        driver.connect().map_err(told)?;
-        driver.set_i32("num-queues", i32::try_from(workload.queues)?).map_err(told)?;
-        let queues = driver.start().map_err(told)?.queues;
-        let bytes = workload.bytes * workload.depth * workload.queues;
-        let region = driver.alloc_mem_region(bytes.next_multiple_of(1 << 20)).map_err(told)?;
-        driver.map_mem_region(&region).map_err(told)?;
-        let mut random = Random::new(1);
-        let mut buffers: Vec<Buffer> = (0..workload.depth * workload.queues)
-            .map(|slot| Buffer { start: region.addr + slot * workload.bytes, bytes: workload.bytes })
-            .collect();
-        buffers.iter_mut().for_each(|buffer| buffer.fill(&mut random));
-        let buffers = buffers.chunks(workload.depth).map(<[Buffer]>::to_vec).collect();
-        Ok(Self { queues, buffers, _driver: driver })
+        Self::negotiate(socket, workload).map_err(|error| format!("{}: {error}", socket.display()).into())
     }
-}
 
-/// Memory that the back end can reach.
-#[derive(Clone)]
-pub struct Buffer {
-    /// The address of the first byte.
-    pub start: usize,
-    bytes: usize,
-}
-
-impl Buffer {
-    /// Writes bytes that nothing can compress.
-    pub fn fill(&mut self, random: &mut Random) {
-        let words = self.start as *mut u64;
-        for index in 0..self.bytes / size_of::<u64>() {
-            // SAFETY: within the mapped region, which outlives all buffers, and aligned; no request
-            // that uses this buffer is in flight.
-            unsafe { words.add(index).write(random.next()) };
+    fn negotiate(socket: &Path, workload: &Workload) -> Outcome<Self> {
+        let mut connection = Frontend::connect(socket, workload.queues as u64)?;
+        connection.set_owner()?;
+        let features = connection.get_features()? & WANTED_FEATURES;
+        let protocol = connection.get_protocol_features()? & VhostUserProtocolFeatures::MQ;
+        connection.set_protocol_features(protocol)?;
+        connection.set_features(features)?;
+        let mut memory = GuestMemory::new(workload.queues * Virtqueue::bytes_needed(workload))?;
+        connection.set_mem_table(&[memory.region()])?;
+        let has_event_index = features & 1 << VIRTIO_RING_F_EVENT_IDX != 0;
+        let mut queues = Vec::new();
+        for index in 0..workload.queues {
+            let queue = Virtqueue::new(&mut memory, workload, has_event_index)?;
+            queue.start(&mut connection, index)?;
+            queues.push(queue);
         }
+        // The answer shows that the back end has handled all earlier messages.
+        connection.get_features()?;
+        Ok(Self { queues, _connection: connection, _memory: memory })
     }
 }
+
+const WANTED_FEATURES: u64 = 1 << VIRTIO_F_VERSION_1
+    | 1 << VIRTIO_RING_F_EVENT_IDX
+    | 1 << VIRTIO_BLK_F_FLUSH
+    | 1 << VIRTIO_BLK_F_MQ
+    | VhostUserVirtioFeatures::PROTOCOL_FEATURES.bits();

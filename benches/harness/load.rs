@@ -1,19 +1,18 @@
-//! The load generator: the front end of libblkio, with a thread for each queue.
+//! The load generator: a front end with a thread for each queue.
 //!
 //! Each thread keeps `depth` requests in flight and counts completions. The main thread reads the counts and the back
 //! end's counters after a warm-up and again at the end, so that start and end are not measured.
 
-use std::mem::MaybeUninit;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use blkio::{Blkioq, Completion, ReqFlags};
-
 use super::Outcome;
-use super::front_end::{Buffer, FrontEnd};
+use super::front_end::FrontEnd;
+use super::guest_memory::Buffer;
 use super::random::Random;
+use super::virtqueue::{Request, Virtqueue};
 use super::workload::Workload;
 
 /// The result of one measurement.
@@ -99,7 +98,7 @@ pub fn measure<Counters>(
     let shared = Shared::default();
     thread::scope(|scope| {
         let mut threads = Vec::new();
-        for (index, (queue, buffers)) in front_end.queues.iter_mut().zip(&front_end.buffers).enumerate() {
+        for (index, queue) in front_end.queues.iter_mut().enumerate() {
             let shared = &shared;
             threads.push(scope.spawn(move || {
                 let mut places = Places::new(size, workload, index);
@@ -111,7 +110,7 @@ pub fn measure<Counters>(
                         latencies.push(u32::try_from(latency.as_nanos()).unwrap_or(u32::MAX));
                     }
                 };
-                let result = drive(queue, buffers, workload, plan.flushing, next, ended);
+                let result = drive(queue, workload, plan.flushing, next, ended);
                 // Ends the measurement.
                 shared.failed.fetch_or(result.is_err(), Ordering::Relaxed);
                 result.map(|()| latencies)
@@ -149,7 +148,7 @@ pub fn fill(socket: &Path, size: u64) -> Outcome<()> {
         buffer.fill(&mut random);
         offsets.next()
     };
-    drive(&mut front_end.queues[0], &front_end.buffers[0], &FILL, Flushing::Never, next, |_| {})
+    drive(&mut front_end.queues[0], &FILL, Flushing::Never, next, |_| {})
 }
 
 /// Connects a guest that makes no request.
@@ -163,7 +162,7 @@ pub fn scatter(socket: &Path, size: u64, percent: u64) -> Outcome<()> {
     let mut front_end = FrontEnd::connect(socket, &workload)?;
     let mut random = Random::new(percent);
     let mut offsets = (0..size).step_by(workload.bytes).filter(|_| random.next() % 100 < percent);
-    drive(&mut front_end.queues[0], &front_end.buffers[0], &workload, Flushing::Never, |_| offsets.next(), |_| {})
+    drive(&mut front_end.queues[0], &workload, Flushing::Never, |_| offsets.next(), |_| {})
 }
 
 /// Writes `count` blocks of 4 KiB at random, and returns the guest, which is still connected and has not flushed.
@@ -172,7 +171,7 @@ pub fn write_blocks(socket: &Path, size: u64, count: usize) -> Outcome<FrontEnd>
     let mut front_end = FrontEnd::connect(socket, &workload)?;
     let mut random = Random::new(1);
     let mut offsets = (0..count).map(|_| random.next() % (size / 4096) * 4096);
-    drive(&mut front_end.queues[0], &front_end.buffers[0], &workload, Flushing::Never, |_| offsets.next(), |_| {})?;
+    drive(&mut front_end.queues[0], &workload, Flushing::Never, |_| offsets.next(), |_| {})?;
     Ok(front_end)
 }
 
@@ -217,52 +216,38 @@ impl Shared {
 /// Keeps a request in flight for each buffer, at the offsets from `next`, until that returns none. Calls `ended` with the
 /// latency of each.
 fn drive(
-    queue: &mut Blkioq,
-    buffers: &[Buffer],
+    queue: &mut Virtqueue,
     workload: &Workload,
     flushing: Flushing,
     mut next: impl FnMut(&mut Buffer) -> Option<u64>,
     mut ended: impl FnMut(Duration),
 ) -> Outcome<()> {
-    let write_flags = match flushing {
-        Flushing::Never => ReqFlags::empty(),
-        // virtio-blk has no such flag, so libblkio sends a flush when the write has completed.
-        Flushing::AfterEachWrite => ReqFlags::FUA,
-    };
-    let mut buffers = buffers.to_vec();
-    let mut issued = vec![Instant::now(); buffers.len()];
-    let mut completions: Vec<_> = buffers.iter().map(|_| MaybeUninit::<Completion>::uninit()).collect();
+    let mut issued = vec![Instant::now(); workload.depth];
+    let mut needs_flush = vec![false; workload.depth];
     let mut in_flight = 0;
-    let mut idle: Vec<usize> = (0..buffers.len()).collect();
+    let mut idle: Vec<usize> = (0..workload.depth).collect();
+    let mut completed = Vec::new();
     loop {
         for slot in idle.drain(..) {
-            let Some(offset) = next(&mut buffers[slot]) else { continue };
-            let buffer = buffers[slot].start as *mut u8;
+            let Some(offset) = next(&mut queue.buffers[slot]) else { continue };
             issued[slot] = Instant::now();
-            if workload.write {
-                queue.write(offset, buffer, workload.bytes, slot, write_flags);
-            } else {
-                queue.read(offset, buffer, workload.bytes, slot, ReqFlags::empty());
-            }
+            needs_flush[slot] = workload.write && flushing == Flushing::AfterEachWrite;
+            queue.add(slot, if workload.write { Request::Write { offset } } else { Request::Read { offset } });
             in_flight += 1;
         }
         if in_flight == 0 {
             return Ok(());
         }
-        let count = queue
-            .do_io(&mut completions, 1, Some(&mut TIMEOUT.clone()), None)
-            .map_err(|error| format!("{}: no answer: {}", workload.id, error.message()))?;
+        queue.complete(&mut completed).map_err(|error| format!("{}: {error}", workload.id))?;
         let now = Instant::now();
-        for completion in &completions[..count] {
-            // SAFETY: `do_io` has filled in as many as it returned.
-            let completion = unsafe { completion.assume_init_ref() };
-            if completion.ret != 0 {
-                let error = std::io::Error::from_raw_os_error(-completion.ret);
-                return Err(format!("{}: a request failed: {error}", workload.id).into());
+        for slot in completed.drain(..) {
+            if std::mem::take(&mut needs_flush[slot]) {
+                queue.add(slot, Request::Flush);
+                continue;
             }
             in_flight -= 1;
-            ended(now - issued[completion.user_data]);
-            idle.push(completion.user_data);
+            ended(now - issued[slot]);
+            idle.push(slot);
         }
     }
 }
@@ -296,5 +281,3 @@ impl Places {
 }
 
 const GIB: f64 = (1u64 << 30) as f64;
-/// How long a request may take.
-const TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,6 +10,7 @@ pub mod disks;
 pub mod drive;
 pub mod fio;
 pub mod front_end;
+pub mod guest_memory;
 pub mod link;
 pub mod listening;
 pub mod load;
@@ -21,6 +22,7 @@ pub mod scratch;
 pub mod sealblk;
 pub mod setting;
 pub mod statistics;
+pub mod virtqueue;
 pub mod workload;
 
 use std::error::Error;

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use blkio::{Blkioq, Completion, Errno, ReqFlags};
 
+use super::front_end::FrontEnd;
 use super::harness::Outcome;
-use super::harness::front_end::FrontEnd;
 use super::harness::random::Random;
 use super::harness::workload::{RANDOM_WRITE, SEQUENTIAL_WRITE, SINGLE_WRITE, Workload};
 use super::volume::Volume;
@@ -124,10 +124,10 @@ impl Writer {
             thread::sleep(TICK);
         }
         let workload = &self.load.workload;
-        let mut front_end = FrontEnd::connect(&self.socket, workload)?;
-        let queue = &mut front_end.queues[0];
+        let mut front_end = FrontEnd::connect(&self.socket, workload.bytes)?;
+        let queue = &mut front_end.queue;
         // No write changes the buffer, so all writes share one.
-        let buffer = front_end.buffers[0][0].start as *const u8;
+        let buffer = front_end.buffer.start as *const u8;
         let mut random = Random::new(self.first_offset);
         let mut offset = self.first_offset;
         let mut in_flight = 0;

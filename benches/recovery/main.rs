@@ -20,6 +20,7 @@
 
 mod counters;
 mod events;
+mod front_end;
 mod guest;
 #[path = "../harness/mod.rs"]
 mod harness;
