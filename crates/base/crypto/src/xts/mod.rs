@@ -23,15 +23,16 @@ mod schedule;
 mod tweak;
 mod units;
 #[cfg(target_arch = "x86_64")]
-mod vaes;
+mod vector;
 
 use std::fmt;
+use std::sync::LazyLock;
 
 use crate::LockedError;
 use portable::Portable;
 use units::Units;
 #[cfg(target_arch = "x86_64")]
-use vaes::{avx2, avx512};
+use vector::{aes_ni, avx2, avx512};
 
 pub use key::{KEY_BYTES, XtsKey, XtsKeyError};
 
@@ -54,6 +55,8 @@ pub enum Implementation {
     VaesAvx512,
     /// 16 blocks at a time in 256-bit registers. x86-64 with AVX2, VAES and VPCLMULQDQ.
     VaesAvx2,
+    /// 8 blocks at a time in 128-bit registers. x86-64 with AVX2, AES-NI and PCLMULQDQ.
+    AesNiAvx2,
     /// The `aes` crate, many blocks at a time: with AES instructions, or in constant-time software on a CPU without.
     Portable,
 }
@@ -83,11 +86,13 @@ impl Xts {
     pub fn with_implementation(key: &XtsKey, implementation: Implementation) -> Result<Xts, XtsError> {
         let engine = match implementation {
             #[cfg(target_arch = "x86_64")]
-            Implementation::VaesAvx512 => avx512::Vaes::new(key)?.map(CipherEngine::Avx512),
+            Implementation::VaesAvx512 => avx512::Vector::new(key)?.map(CipherEngine::Avx512),
             #[cfg(target_arch = "x86_64")]
-            Implementation::VaesAvx2 => avx2::Vaes::new(key)?.map(CipherEngine::Avx2),
+            Implementation::VaesAvx2 => avx2::Vector::new(key)?.map(CipherEngine::Avx2),
+            #[cfg(target_arch = "x86_64")]
+            Implementation::AesNiAvx2 => aes_ni::Vector::new(key)?.map(CipherEngine::AesNi),
             #[cfg(not(target_arch = "x86_64"))]
-            Implementation::VaesAvx512 | Implementation::VaesAvx2 => None,
+            Implementation::VaesAvx512 | Implementation::VaesAvx2 | Implementation::AesNiAvx2 => None,
             Implementation::Portable => Some(CipherEngine::Portable(Portable::new(key)?)),
         };
         let engine = engine.ok_or(XtsError::Unavailable(implementation))?;
@@ -100,6 +105,8 @@ impl Xts {
             CipherEngine::Avx512(_) => Implementation::VaesAvx512,
             #[cfg(target_arch = "x86_64")]
             CipherEngine::Avx2(_) => Implementation::VaesAvx2,
+            #[cfg(target_arch = "x86_64")]
+            CipherEngine::AesNi(_) => Implementation::AesNiAvx2,
             CipherEngine::Portable(_) => Implementation::Portable,
         }
     }
@@ -190,6 +197,8 @@ impl Xts {
                 CipherEngine::Avx512(engine) => engine.apply(direction, units),
                 #[cfg(target_arch = "x86_64")]
                 CipherEngine::Avx2(engine) => engine.apply(direction, units),
+                #[cfg(target_arch = "x86_64")]
+                CipherEngine::AesNi(engine) => engine.apply(direction, units),
                 CipherEngine::Portable(engine) => {
                     engine.apply(direction, units);
                     #[cfg(target_arch = "x86_64")]
@@ -209,16 +218,30 @@ impl fmt::Debug for Xts {
 impl Implementation {
     /// The implementations that this CPU runs, fastest first. [`Implementation::Portable`] is always among them.
     pub fn available() -> &'static [Implementation] {
-        #[cfg(target_arch = "x86_64")]
-        match (avx512::Vaes::available(), avx2::Vaes::available()) {
-            (true, true) => {
-                return &[Implementation::VaesAvx512, Implementation::VaesAvx2, Implementation::Portable];
-            }
-            (true, false) => return &[Implementation::VaesAvx512, Implementation::Portable],
-            (false, true) => return &[Implementation::VaesAvx2, Implementation::Portable],
-            (false, false) => {}
+        static AVAILABLE: LazyLock<Vec<Implementation>> = LazyLock::new(|| {
+            let all = [
+                Implementation::VaesAvx512,
+                Implementation::VaesAvx2,
+                Implementation::AesNiAvx2,
+                Implementation::Portable,
+            ];
+            all.into_iter().filter(|implementation| implementation.runs_here()).collect()
+        });
+        &AVAILABLE
+    }
+
+    fn runs_here(self) -> bool {
+        match self {
+            #[cfg(target_arch = "x86_64")]
+            Implementation::VaesAvx512 => avx512::Vector::available(),
+            #[cfg(target_arch = "x86_64")]
+            Implementation::VaesAvx2 => avx2::Vector::available(),
+            #[cfg(target_arch = "x86_64")]
+            Implementation::AesNiAvx2 => aes_ni::Vector::available(),
+            #[cfg(not(target_arch = "x86_64"))]
+            Implementation::VaesAvx512 | Implementation::VaesAvx2 | Implementation::AesNiAvx2 => false,
+            Implementation::Portable => true,
         }
-        &[Implementation::Portable]
     }
 
     /// Names the instructions that the implementation uses on this CPU, for logs and benchmarks.
@@ -226,6 +249,7 @@ impl Implementation {
         match self {
             Implementation::VaesAvx512 => "vaes-avx512",
             Implementation::VaesAvx2 => "vaes-avx2",
+            Implementation::AesNiAvx2 => "aes-ni-avx2",
             Implementation::Portable if !aes::hardware_accelerated() => "software, without AES instructions",
             Implementation::Portable if cfg!(target_arch = "aarch64") => "armv8-aes",
             Implementation::Portable => "aes-ni",
@@ -250,9 +274,11 @@ impl fmt::Display for Direction {
 
 enum CipherEngine {
     #[cfg(target_arch = "x86_64")]
-    Avx512(avx512::Vaes),
+    Avx512(avx512::Vector),
     #[cfg(target_arch = "x86_64")]
-    Avx2(avx2::Vaes),
+    Avx2(avx2::Vector),
+    #[cfg(target_arch = "x86_64")]
+    AesNi(aes_ni::Vector),
     Portable(Portable),
 }
 

@@ -137,7 +137,9 @@ fn implementation_names_are_stable() {
 #[test]
 fn unavailable_implementation_is_refused_by_name() {
     let key = key_from_seed(4);
-    for implementation in [Implementation::VaesAvx512, Implementation::VaesAvx2, Implementation::Portable] {
+    for implementation in
+        [Implementation::VaesAvx512, Implementation::VaesAvx2, Implementation::AesNiAvx2, Implementation::Portable]
+    {
         let made = Xts::with_implementation(&key, implementation);
         if Implementation::available().contains(&implementation) {
             assert_eq!(made.unwrap().implementation(), implementation);

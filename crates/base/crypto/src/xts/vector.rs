@@ -1,15 +1,16 @@
-//! XTS with VAES, which puts every AES block of a vector register through a round in one instruction.
+//! XTS in the vector registers of x86-64. One instruction puts every AES block of a register through a round: one block
+//! with AES-NI, and two or four with VAES.
 //!
 //! Eight registers, a group, go through the rounds side by side: that many keep the AES units of current
 //! CPUs busy. Two more things keep them from waiting:
 //!
 //! - The first tweaks of several units are encrypted together, before their data. One at a time,
 //!   each 512-byte unit would wait for the latency of a whole AES.
-//! - The tweaks of a group are those of the group before, times x^16 or x^32. A multiplication by a power
+//! - The tweaks of a group are those of the group before, times x^8, x^16 or x^32. A multiplication by a power
 //!   of x that is a multiple of 8 is a shift by whole bytes; what is shifted out comes back multiplied by
 //!   x^7 + x^2 + x + 1 (0x87, the field's polynomial), one carry-less multiplication.
 //!
-//! The code is written once and compiled for both register widths. It is a macro because generics cannot supply
+//! The code is written once and compiled for each register width. It is a macro because generics cannot supply
 //! `target_feature`, without which the instructions are not inlined. The module for each width imports Intel's
 //! intrinsics under common names.
 
@@ -86,6 +87,32 @@ pub(super) mod avx2 {
     super::xts_with!("aes", "avx2", "vaes", "vpclmulqdq");
 }
 
+/// 128-bit registers, for CPUs that have AVX2 without VAES.
+pub(super) mod aes_ni {
+    use std::arch::x86_64::{
+        __m128i as Register, _mm_add_epi64 as add, _mm_aesdec_si128 as aesdec, _mm_aesdeclast_si128 as aesdeclast,
+        _mm_aesenc_si128 as aesenc, _mm_aesenclast_si128 as aesenclast, _mm_andnot_si128 as andnot,
+        _mm_bslli_si128 as shift_bytes_up, _mm_bsrli_si128 as shift_bytes_down,
+        _mm_clmulepi64_si128 as carryless_multiply, _mm_loadu_si128 as load, _mm_set1_epi64x as splat,
+        _mm_setzero_si128 as zero, _mm_setzero_si128 as lanes, _mm_sllv_epi64 as shift_up,
+        _mm_srlv_epi64 as shift_down, _mm_storeu_si128 as store, _mm_sub_epi64 as subtract, _mm_xor_si128 as xor,
+    };
+    use std::convert::identity as broadcast;
+
+    use crate::xts::registers::wipe_avx as wipe_registers;
+
+    /// Computes the tweaks of a unit's first group, like `avx512::first_group`.
+    #[inline]
+    #[target_feature(enable = "aes,avx2,pclmulqdq")]
+    fn first_group(first: &[u8; BLOCK_BYTES]) -> [Register; WIDTH] {
+        let first = each_block(first);
+        let times = |power| times_powers_of_x(first, splat(power));
+        [first, times(1), times(2), times(3), times(4), times(5), times(6), times(7)]
+    }
+
+    super::xts_with!("aes", "avx2", "pclmulqdq");
+}
+
 /// XTS for CPUs with the given features.
 macro_rules! xts_with {
     ($($feature:tt),*) => {
@@ -100,24 +127,24 @@ macro_rules! xts_with {
         use crate::{Locked, LockedError};
 
         /// The expanded keys. A value of this type exists only if the CPU has the required instructions.
-        pub(in crate::xts) struct Vaes {
+        pub(in crate::xts) struct Vector {
             schedule: Locked<Schedule>,
         }
 
-        impl Vaes {
+        impl Vector {
             /// Whether this CPU, and the operating system on it, run this implementation.
             pub(in crate::xts) fn available() -> bool {
                 $(is_x86_feature_detected!($feature))&&*
             }
 
             /// Expands `key`. None where the CPU lacks the instructions.
-            pub(in crate::xts) fn new(key: &XtsKey) -> Result<Option<Vaes>, LockedError> {
-                if !Vaes::available() {
+            pub(in crate::xts) fn new(key: &XtsKey) -> Result<Option<Vector>, LockedError> {
+                if !Vector::available() {
                     return Ok(None);
                 }
                 // SAFETY: AES instructions are part of what `available` found.
                 let schedule = unsafe { Schedule::expand(key)? };
-                Ok(Some(Vaes { schedule }))
+                Ok(Some(Vector { schedule }))
             }
 
             /// Encrypts or decrypts the units.
