@@ -1,7 +1,7 @@
 //! The sum of a block, and its share in the total of a zone.
 
 #[cfg(target_arch = "x86_64")]
-mod folding;
+mod fused;
 
 use std::sync::LazyLock;
 
@@ -18,11 +18,11 @@ impl Sum {
     /// The sum of a block. A short block counts as filled up with zeros.
     pub(super) fn of(block: &[u8]) -> Sum {
         #[cfg(target_arch = "x86_64")]
-        if folding::is_best()
+        if fused::is_best()
             && let Ok(block) = block.try_into()
         {
             // SAFETY: the processor has the instructions.
-            return Sum(unsafe { folding::crc(block) });
+            return Sum(unsafe { fused::crc(block) });
         }
         if block.len() == BLOCK {
             return Sum(crc_fast::crc32_iscsi(block) ^ CRC_OF_ZEROS);
@@ -134,7 +134,13 @@ mod tests {
         for bit in 0..8 * BLOCK {
             let mut block = [0; BLOCK];
             block[bit / 8] = 1 << (bit % 8);
-            assert_eq!(Sum::of(&block), Sum(crc_fast::crc32_iscsi(&block) ^ CRC_OF_ZEROS), "{bit}");
+            let expected = crc_fast::crc32_iscsi(&block) ^ CRC_OF_ZEROS;
+            assert_eq!(Sum::of(&block), Sum(expected), "{bit}");
+            #[cfg(target_arch = "x86_64")]
+            if fused::is_available() {
+                // SAFETY: the processor has the instructions.
+                assert_eq!(unsafe { fused::crc(&block) }, expected, "{bit}");
+            }
         }
     }
 
