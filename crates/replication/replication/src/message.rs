@@ -121,6 +121,7 @@ pub enum Request {
         /// The number of bytes, at most [`PAYLOAD_BYTES_MAX`].
         len: u32,
         layer: Option<Layer>,
+        hash: HashFunction,
     },
     /// Durably keep stored bytes apart, because a repair is about to overwrite them. It is ordered like a read.
     Save { offset: u64, len: u32, layer: Option<Layer> },
@@ -211,8 +212,17 @@ pub enum Reply {
     Superseded(ViewNumber),
 }
 
-/// SHA-256 of stored bytes.
+/// A cryptographic hash of stored bytes.
 pub type Digest = [u8; 32];
+
+/// The function that computes a [`Digest`]. Only digests of the same function can be compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HashFunction {
+    /// Every replica knows SHA-256, but it is slower than a drive on a processor without SHA instructions.
+    Sha256,
+    /// Replicas know BLAKE3 from protocol version 11 on.
+    Blake3,
+}
 
 /// The error number of a read that meets an [unproven](Reply::Unproven) block: `EOWNERDEAD`.
 pub const UNPROVEN: i32 = 130;

@@ -231,6 +231,7 @@ pub fn writer_settings(options: &Options) -> writer::WriterSettings {
         below_min: options.below_min,
         store_retry_us: 500_000,
         intent_flush_interval_us: 1_000_000,
+        busy_writes: 1000,
         open_limit: OpenLimit::DEFAULT,
         unflushed_bytes_max: 64 << 20,
         copy_chunk_bytes: PAYLOAD_BYTES_MAX,

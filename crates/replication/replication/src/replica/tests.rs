@@ -3,6 +3,7 @@ mod kept_open;
 use uuid::Uuid;
 
 use super::*;
+use crate::message::HashFunction;
 use crate::message::Hello;
 use model::{Member, MemberState, Snapshot};
 
@@ -180,7 +181,7 @@ fn flush_waits_for_earlier_write_behind() {
 fn overlapping_request_waits_for_write_behind() {
     for request in [
         read(0),
-        Request::Digest { offset: 0, len: 512, layer: None },
+        Request::Digest { offset: 0, len: 512, layer: None, hash: HashFunction::Sha256 },
         Request::Zero { offset: 2048, len: 512, durable: false, layer: None },
     ] {
         let mut bench = Bench::new(PLENTY);

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use slab::Slab;
 
 use super::{Action, ChannelId, Link, Loss, MemberSet, Payload, StopReason, Time, Writer};
-use crate::message::{Reply, Request, RequestId};
+use crate::message::{HashFunction, Reply, Request, RequestId};
 use model::{MemberIndex, ViewNumber};
 
 #[derive(Debug, Default)]
@@ -115,6 +115,20 @@ impl Commands {
 
     pub fn to(&self, member: MemberIndex) -> impl Iterator<Item = &Command> {
         self.table.iter().map(|(_, command)| command).filter(move |command| command.member == member)
+    }
+
+    /// Changes a member's unanswered requests for BLAKE3 digests to SHA-256. Returns whether there were any.
+    pub fn fall_back_to_sha256(&mut self, member: MemberIndex) -> bool {
+        let mut has_changed = false;
+        for (_, command) in &mut self.table {
+            if command.member == member
+                && let Request::Digest { hash: hash @ HashFunction::Blake3, .. } = &mut command.request
+            {
+                *hash = HashFunction::Sha256;
+                has_changed = true;
+            }
+        }
+        has_changed
     }
 
     /// How many bytes the unanswered commands of a member move.

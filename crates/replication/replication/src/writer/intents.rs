@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 
 use rustc_hash::FxHashMap;
 
+use super::checkpoint_pace::CheckpointPace;
 use super::unflushed::Mark;
 use super::{ChannelId, MemberSet, Payload, Phase, Purpose, Stage, Time, Writer};
 use crate::message::{Reply, Request, SETTLED_MAX};
@@ -45,6 +46,7 @@ pub struct Intents {
     flush: Option<IntentFlush>,
     next_flush: u64,
     flush_at: Time,
+    pub(super) pace: CheckpointPace,
     /// Whether the guest has stopped. Intents are then cleared as soon as possible.
     is_at_rest: bool,
     /// Regions whose intents the copies are clearing.
@@ -90,6 +92,7 @@ impl Intents {
             flush: None,
             next_flush: 0,
             flush_at,
+            pace: CheckpointPace::default(),
             is_at_rest: false,
             clearing: BTreeSet::new(),
             clearing_unanswered: 0,
@@ -151,6 +154,7 @@ impl Intents {
     /// Notes that a write begins. The copies that get it record intents for its regions.
     pub fn write_begins(&mut self, regions: Regions, view: ViewNumber, offset: u64, len: u64) {
         self.writes += 1;
+        self.pace.write_begins(len);
         for region in regions.touched(offset, len) {
             self.rows[region.0 as usize] = Row { written: view.into(), intent: true };
             let open = self.open.entry(region).or_default();
@@ -245,6 +249,17 @@ impl Intents {
 
     pub fn flush_soon(&mut self, now: Time) {
         self.flush_at = now;
+        self.pace.hurry_to(self.checkpoint_after_this_flush().next());
+    }
+
+    /// Sets the time at which the next checkpoint is due.
+    pub fn flush_after(&mut self, time: Time) {
+        self.flush_at = time;
+    }
+
+    /// Notes that a copy has carried out a flush or a durable write of the guest.
+    pub fn guest_flushed(&mut self) {
+        self.pace.hurry_to(self.checkpoint.next().next());
     }
 
     /// Notes that the guest is no longer at rest.
@@ -338,9 +353,7 @@ impl Writer {
         if clearable < self.settings.open_limit.narrow_regions {
             return false;
         }
-        // Without sound digests, every open region would be copied after a crash.
-        let slack = if self.are_digests_sound(self.in_sync()) { Slack::of(&self.view) } else { Slack::None };
-        let max = self.settings.open_limit.regions(self.regions, slack);
+        let max = self.open_regions_max();
         if clearable < max || !self.room.has_torn_ranges() {
             return clearable >= max;
         }
@@ -348,8 +361,19 @@ impl Writer {
         whole.filter(|&&open| !self.reconcile.is_pending(open)).count() >= max
     }
 
+    /// How many regions may have intents before writes wait.
+    pub(super) fn open_regions_max(&self) -> usize {
+        // Without sound digests, every open region would be copied after a crash.
+        let slack = if self.are_digests_sound(self.in_sync()) { Slack::of(&self.view) } else { Slack::None };
+        self.settings.open_limit.regions(self.regions, slack)
+    }
+
     pub(super) fn check_intents(&mut self) {
-        if self.intents.flush_at <= self.now || self.is_nearly_full() || self.fill_needs_checkpoint() {
+        let is_urgent = self.is_nearly_full() || self.fill_needs_checkpoint();
+        let is_due = self.intents.flush_at <= self.now;
+        if is_due && !is_urgent && self.may_postpone_checkpoint() {
+            self.postpone_checkpoint();
+        } else if is_due || is_urgent {
             self.flush_intents();
         }
     }
@@ -381,6 +405,7 @@ impl Writer {
         let number = self.intents.next_flush;
         let writes = self.intents.writes;
         self.intents.next_flush += 1;
+        self.intents.pace.flush_begins(self.now);
         self.intents.flush = Some(IntentFlush { number, writes, mark, pending, candidates });
         for member in pending.iter() {
             self.issue(member, ChannelId::CONTROL, Purpose::IntentFlush(number), Request::Flush, Payload::None);
@@ -409,6 +434,7 @@ impl Writer {
 
     fn clear_intents(&mut self) {
         let Some(flush) = self.intents.flush.take() else { return };
+        self.intents.pace.flush_ended(self.now, self.settings.peer_timeout_us);
         self.release_unflushed(flush.mark);
         if !self.in_sync().and(self.lost()).is_empty() {
             // A lost copy may miss writes to these regions, so they keep their intents.

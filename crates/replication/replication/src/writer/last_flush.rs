@@ -25,6 +25,7 @@ impl Writer {
     /// Notes that a member has carried out the flush or durable write with this count.
     pub(super) fn note_flush(&mut self, member: MemberIndex, count: u64) {
         let flush = FlushNumber { view: self.view.number, count };
+        self.intents.guest_flushed();
         if let Some(last) = &mut self.member_mut(member).last_flush {
             *last = flush.max(*last);
         }

@@ -60,7 +60,7 @@ struct Comparison {
     /// The answers for each layer. `None` stands for a copy that could not read the layer.
     digests: BTreeMap<Layer, Vec<(MemberIndex, Option<Digest>)>>,
     differing: LayersToCopy,
-    /// Whether one of the members is gone, so that the comparison has no result.
+    /// Whether one of the members is gone or has changed its hash function, so that the comparison has no result.
     is_broken: bool,
 }
 
@@ -159,10 +159,11 @@ impl Writer {
             return self.compared(number, Some(differing));
         }
         let Comparison { offset, len, members, .. } = comparison;
+        let hash = self.common_hash(members);
         for layer in std::iter::from_fn(|| comparison.unasked.pop()).take(LAYERS_AT_ONCE) {
             for member in members.iter() {
                 comparison.unanswered += 1;
-                let request = Request::Digest { offset, len, layer: self.name_of(layer) };
+                let request = Request::Digest { offset, len, layer: self.name_of(layer), hash };
                 self.issue(member, ChannelId::CONTROL, Purpose::LayerDigest(number), request, Payload::None);
             }
         }
@@ -182,6 +183,9 @@ impl Writer {
         let &Request::Digest { layer, .. } = request else { return };
         let layer = layer.unwrap_or(Layer::LOWEST);
         comparison.unanswered -= 1;
+        if comparison.is_broken {
+            return self.compare_more(number);
+        }
         // Equal blocks need no copying, proved or not.
         let reply = match reply {
             Reply::Unproven { digest, .. } => {
@@ -214,11 +218,16 @@ impl Writer {
         self.compare_more(number);
     }
 
-    /// Handles the loss of a member and of its `commands`. Its comparisons end when the other members have answered.
-    pub(super) fn comparisons_lost(&mut self, member: MemberIndex, commands: &[Purpose]) {
+    /// Lets the comparisons with a member end without a result.
+    pub(super) fn break_comparisons_with(&mut self, member: MemberIndex) {
         for comparison in self.comparisons.0.values_mut() {
             comparison.is_broken |= comparison.members.contains(member);
         }
+    }
+
+    /// Handles the loss of a member and of its `commands`. Its comparisons end when the other members have answered.
+    pub(super) fn comparisons_lost(&mut self, member: MemberIndex, commands: &[Purpose]) {
+        self.break_comparisons_with(member);
         for purpose in commands {
             if let Purpose::LayerDigest(number) = *purpose
                 && let Some(comparison) = self.comparisons.0.get_mut(&number)

@@ -119,6 +119,8 @@ pub struct MemberEntry {
     pub knows_extents: bool,
     /// True if the replica knows [`Request::Lose`](crate::message::Request::Lose).
     pub takes_losses: bool,
+    /// True if the replica knows [`HashFunction::Blake3`](crate::message::HashFunction::Blake3).
+    pub knows_blake3: bool,
     /// How the member has last left the in-sync set, if that was under this writer.
     pub absence: Option<Absence>,
     /// Set from when the copy has left with writes that the others may lack, until it is in sync again.
@@ -337,6 +339,7 @@ impl MemberEntry {
             knows_sums: false,
             knows_extents: false,
             takes_losses: false,
+            knows_blake3: false,
             absence: None,
             dispute: None,
             is_too_old: false,

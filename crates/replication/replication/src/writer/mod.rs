@@ -36,12 +36,14 @@
 //! | `snapshots` | taking a snapshot |
 //! | `fill` | noting how far a clone is filled |
 //! | `intents` | which regions may differ, and clearing their intents |
+//! | `checkpoint_pace` | which checkpoints a busy guest is spared |
 //! | `idle_intents` | intents of regions that a crashed copy had only kept open |
 //! | `reconcile` | making regions equal that a crash left different |
 //! | `resync` | sending members what they lack |
 //! | `survey` | where the copies store nothing, so that no job reads there |
 //! | `overwrites` | the blocks that a resync has saved first, and the lost ones that it carries |
 //! | `layers` | which layers of a piece differ, and have to be copied |
+//! | `hash_function` | the hash function by which copies are compared |
 //! | `unflushed` | acknowledged writes that may not be durable, and their replay |
 //! | `scrub` | comparing the copies, and repairing those that are wrong |
 //! | `edition` | recording in the view that the bytes of a snapshot were corrected |
@@ -53,6 +55,7 @@
 //! | `stop` | why a writer stops |
 
 mod action;
+mod checkpoint_pace;
 mod claim;
 mod commands;
 mod continuation;
@@ -62,6 +65,7 @@ mod edition;
 mod extents;
 mod fill;
 mod guest_io;
+mod hash_function;
 mod health;
 mod idle_intents;
 mod intents;
@@ -161,6 +165,8 @@ pub struct WriterSettings {
     pub store_retry_us: u64,
     /// How often intents of quiet regions are cleared.
     pub intent_flush_interval_us: u64,
+    /// From how many writes in that interval on a guest counts as busy, so that checkpoints may be postponed.
+    pub busy_writes: u64,
     /// How many regions may have intents before writes to others wait.
     pub open_limit: OpenLimit,
     /// How many bytes of unflushed writes are kept before new ones wait. It matters only without a copy in this

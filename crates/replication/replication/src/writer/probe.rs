@@ -17,7 +17,7 @@ use std::ops::Range;
 use super::extents::Extents;
 use super::room::is_no_room;
 use super::{Action, ChannelId, Loss, MemberSet, Payload, Phase, Purpose, Time, Writer};
-use crate::message::{ROTTEN, Reply, Request, UNLINKED, Welcome};
+use crate::message::{HashFunction, ROTTEN, Reply, Request, UNLINKED, Welcome};
 use model::{ExtentKind, ExtentList, MemberIndex, View};
 
 /// What the probes of one copy in sync have shown.
@@ -267,7 +267,7 @@ impl Writer {
         let block_bytes = u64::from(self.settings.scrub_block_bytes);
         let offset = at / block_bytes * block_bytes;
         let len = block_bytes.min(self.regions.size_bytes() - offset) as u32;
-        self.send_probe(member, Request::Digest { offset, len, layer: None });
+        self.send_probe(member, Request::Digest { offset, len, layer: None, hash: HashFunction::Sha256 });
     }
 
     fn pass_probe(&mut self, member: MemberIndex) {

@@ -1,11 +1,13 @@
 //! Tests of the writer, each of a single rule. The copies answer every request at once unless a test holds answers
 //! back.
 
+mod checkpoint_pace;
 mod continuation;
 mod damage;
 mod dispute;
 mod edition;
 mod fill;
+mod hash_function;
 mod health;
 mod intents;
 mod probe;
@@ -117,6 +119,7 @@ impl Bench {
             below_min: BelowMin::Suspend,
             store_retry_us: 50_000,
             intent_flush_interval_us: SETTLE_US,
+            busy_writes: 1000,
             open_limit: OpenLimit::DEFAULT,
             unflushed_bytes_max: 1 << 20,
             copy_chunk_bytes: REGION_BYTES as u32,
@@ -254,7 +257,11 @@ impl Bench {
                         Reply::Done
                     }
                     Request::Read { .. } => Reply::Data,
-                    Request::Digest { .. } => Reply::DigestOf(self.digest(member, range)),
+                    Request::Digest { hash, .. } => {
+                        let mut digest = self.digest(member, range);
+                        digest[31] ^= hash as u8;
+                        Reply::DigestOf(digest)
+                    }
                     Request::Write { .. } => {
                         self.wrong.retain(|(other, at, _)| !(*other == member.0 && within(*at, range)));
                         Reply::Done

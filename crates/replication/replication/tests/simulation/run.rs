@@ -101,6 +101,7 @@ pub fn scenario(seed: u64) -> Scenario {
             below_min: *random.pick(&[BelowMin::Suspend, BelowMin::Suspend, BelowMin::Error]),
             store_retry_us: 100_000,
             intent_flush_interval_us: *random.pick(&[100_000, 1_000_000]),
+            busy_writes: if seed.is_multiple_of(2) { 1 } else { 1000 },
             open_limit: OpenLimit { narrow_regions: *random.pick(&[3, 8, 100]), wide_bytes },
             unflushed_bytes_max: *random.pick(&[8_000, 100_000]),
             copy_chunk_bytes: *random.pick(&[512, 1024, 2048]),

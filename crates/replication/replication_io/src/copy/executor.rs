@@ -22,7 +22,7 @@ use block_io::segments::Segment;
 use block_io::sums::{BLOCK_BYTES, LOST_BLOCK, UNPROVEN, sum_of};
 use block_io::{Completion, Engine, LayerAccess};
 use model::{Layer, ViewNumber};
-use replication::message::{self, PAYLOAD_BYTES_MAX, Request};
+use replication::message::{self, HashFunction, PAYLOAD_BYTES_MAX, Request};
 use replication::replica::Applied;
 
 /// Runs requests on a copy, for one thread. `T` is the caller's tag for a request.
@@ -316,7 +316,7 @@ impl<T> Executor<T> {
                 let bytes = unsafe { std::slice::from_raw_parts(memory, len as usize) };
                 Ok(if ClearedMap::of(bytes).is_some() { Applied::Cleared } else { Applied::Done })
             }
-            Request::Digest { offset, len, layer }
+            Request::Digest { offset, len, layer, .. }
             | Request::Save { offset, len, layer }
             | Request::Recall { offset, len, layer }
             | Request::Prove { offset, len, layer }
@@ -349,16 +349,16 @@ impl<T> Executor<T> {
         let is_unproven = moved == Err(UNPROVEN.0);
         let mut read = || if is_unproven { copy.read_unproven(layer, offset, bytes) } else { moved };
         match request {
-            Request::Digest { .. } if is_unproven => {
+            &Request::Digest { hash, .. } if is_unproven => {
                 read()?;
-                Ok(Applied::Unproven { digest: digest_of(bytes), is_recent: copy.may_be_recent(layer, range) })
+                Ok(Applied::Unproven { digest: digest_of(bytes, hash), is_recent: copy.may_be_recent(layer, range) })
             }
             &Request::Digest { len, layer: None, .. }
                 if moved == Err(libc::EIO) && u64::from(len) <= BLOCK_BYTES && can_read(copy.dir(), offset) =>
             {
                 Err(message::ROTTEN)
             }
-            Request::Digest { .. } => moved.map(|()| Applied::Digest(digest_of(bytes))),
+            &Request::Digest { hash, .. } => moved.map(|()| Applied::Digest(digest_of(bytes, hash))),
             Request::Save { .. } => {
                 read()?;
                 copy.save(layer, offset, bytes).map(|()| Applied::Done)
@@ -379,14 +379,23 @@ impl<T> Executor<T> {
 
 /// The answer to [`Request::Recall`] for a block with this checksum.
 pub(crate) fn digest_of_sum(sum: u32) -> message::Digest {
-    digest_of(&sum.to_le_bytes())
+    Sha256::digest(sum.to_le_bytes()).into()
 }
 
-/// The digest of stored bytes. Most pieces of a thin disk are holes, whose digest is computed only once.
-fn digest_of(bytes: &[u8]) -> message::Digest {
-    static OF_HOLE: LazyLock<message::Digest> =
+/// The digest of stored bytes.
+fn digest_of(bytes: &[u8], hash: HashFunction) -> message::Digest {
+    // Most pieces of a thin disk are holes, whose digest is computed only once.
+    static SHA256_OF_HOLE: LazyLock<message::Digest> =
         LazyLock::new(|| Sha256::digest(vec![0; PAYLOAD_BYTES_MAX as usize]).into());
-    if bytes.len() == PAYLOAD_BYTES_MAX as usize && is_zero(bytes) { *OF_HOLE } else { Sha256::digest(bytes).into() }
+    static BLAKE3_OF_HOLE: LazyLock<message::Digest> =
+        LazyLock::new(|| blake3::hash(&vec![0; PAYLOAD_BYTES_MAX as usize]).into());
+    let is_hole = bytes.len() == PAYLOAD_BYTES_MAX as usize && is_zero(bytes);
+    match hash {
+        HashFunction::Sha256 if is_hole => *SHA256_OF_HOLE,
+        HashFunction::Sha256 => Sha256::digest(bytes).into(),
+        HashFunction::Blake3 if is_hole => *BLAKE3_OF_HOLE,
+        HashFunction::Blake3 => blake3::hash(bytes).into(),
+    }
 }
 
 fn layer_of(request: &Request) -> Option<Layer> {

@@ -10,7 +10,7 @@ use block_io::segments::Segment;
 use block_io::zeroing::Zeroing;
 use disk_format::{SectorSize, checksum, once_free};
 use model::{Member, MemberState, WriterId};
-use replication::message::{Hello, Reply};
+use replication::message::{HashFunction, Hello, Reply};
 use replication::replica::{Applied, ConnectionId, FlightId, ReplicaAction};
 
 const CONNECTION: ConnectionId = ConnectionId(7);
@@ -84,7 +84,8 @@ impl Disk {
     }
 
     fn digest(&mut self, offset: u64, len: u32) -> Result<Applied, i32> {
-        let ended = self.one(&Request::Digest { offset, len, layer: None }, DiskMemory::none());
+        let ended =
+            self.one(&Request::Digest { offset, len, layer: None, hash: HashFunction::Sha256 }, DiskMemory::none());
         assert!(ended.buffer.is_none(), "the bytes of a digest leave the room");
         ended.result
     }
@@ -521,7 +522,8 @@ fn digest_of_hole_equals_digest_of_zeros() {
         assert_eq!(disk.digest(SIZE_BYTES, 512), Err(libc::EINVAL));
         // More at once than there are buffers for wait for one another.
         for id in 0..200 {
-            let request = Request::Digest { offset: 0, len: BUFFER_BYTES_MAX as u32, layer: None };
+            let request =
+                Request::Digest { offset: 0, len: BUFFER_BYTES_MAX as u32, layer: None, hash: HashFunction::Sha256 };
             disk.0.apply(FlightId(id), request, DiskMemory::none());
         }
         data.resize(BUFFER_BYTES_MAX, 0);

@@ -198,7 +198,7 @@ pub enum FrameKind {
     Ping = 0x0a,
     /// Opens a connection to ask for a volume's description.
     Describe = 0x0b,
-    /// [`Request::Digest`](replication::message::Request::Digest).
+    /// [`Request::Digest`](replication::message::Request::Digest) with SHA-256.
     Digest = 0x0c,
     /// Opens a connection to ask which view a copy has accepted last.
     Examine = 0x0d,
@@ -230,6 +230,8 @@ pub enum FrameKind {
     Extents = 0x1a,
     /// [`Request::Hide`](replication::message::Request::Hide).
     Hide = 0x1b,
+    /// [`Request::Digest`](replication::message::Request::Digest) with BLAKE3.
+    Blake3 = 0x1c,
     /// The opening is accepted.
     Welcome = 0x81,
     /// The opening is refused.
@@ -283,7 +285,7 @@ impl FrameKind {
             Self::Welcome | Self::Report | Self::Description | Self::Examined => Role::Answer,
             Self::Obeyed | Self::Measured | Self::Refused => Role::Answer,
             Self::Accept | Self::Write | Self::Clear | Self::Zero | Self::Flush => Role::Request,
-            Self::Prove | Self::Lose | Self::Extents | Self::Hide => Role::Request,
+            Self::Prove | Self::Lose | Self::Extents | Self::Hide | Self::Blake3 => Role::Request,
             Self::Read | Self::Digest | Self::Save | Self::Recall | Self::Rows | Self::Settle | Self::Ping => {
                 Role::Request
             }
@@ -321,9 +323,14 @@ impl FrameKind {
             }
             Self::Cleared => Rules { body: CLEARED_BODY_BYTES..=CLEARED_BODY_BYTES, ..plain },
             Self::Zero => Rules { flags: DURABLE | LAYER, offset: true, body: 8..=8, ..plain },
-            Self::Read | Self::Digest | Self::Save | Self::Recall | Self::Prove | Self::Lose | Self::Hide => {
-                Rules { flags: LAYER, offset: true, body: 4..=4, ..plain }
-            }
+            Self::Read
+            | Self::Digest
+            | Self::Blake3
+            | Self::Save
+            | Self::Recall
+            | Self::Prove
+            | Self::Lose
+            | Self::Hide => Rules { flags: LAYER, offset: true, body: 4..=4, ..plain },
             Self::Rows | Self::SnapshotRead | Self::SnapshotReadUnproven => {
                 Rules { offset: true, body: 4..=4, ..plain }
             }
@@ -385,6 +392,7 @@ impl TryFrom<u8> for FrameKind {
             0x19 => Self::SnapshotReadUnproven,
             0x1a => Self::Extents,
             0x1b => Self::Hide,
+            0x1c => Self::Blake3,
             0x81 => Self::Welcome,
             0x82 => Self::Refused,
             0x83 => Self::Done,

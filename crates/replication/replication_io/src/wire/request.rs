@@ -4,7 +4,7 @@ use super::body::Body;
 use super::header::{FrameHeader, FrameKind, Role};
 use super::{ClearedMap, WireError, view};
 use model::{Checkpoint, Layer, View, ViewNumber};
-use replication::message::{HIDDEN_BYTES_MAX, PAYLOAD_BYTES_MAX, ROWS_MAX, Request};
+use replication::message::{HIDDEN_BYTES_MAX, HashFunction, PAYLOAD_BYTES_MAX, ROWS_MAX, Request};
 use replication::region::{RegionIndex, Stamp};
 
 /// A request with its view and id.
@@ -44,7 +44,8 @@ impl RequestFrame {
             FrameKind::Zero => Request::Zero { offset, len: body.u64()?, durable, layer },
             FrameKind::Flush => Request::Flush,
             FrameKind::Read => Request::Read { offset, len: body.u32()?, layer },
-            FrameKind::Digest => Request::Digest { offset, len: body.u32()?, layer },
+            FrameKind::Digest => Request::Digest { offset, len: body.u32()?, layer, hash: HashFunction::Sha256 },
+            FrameKind::Blake3 => Request::Digest { offset, len: body.u32()?, layer, hash: HashFunction::Blake3 },
             FrameKind::Save => Request::Save { offset, len: body.u32()?, layer },
             FrameKind::Recall => Request::Recall { offset, len: body.u32()?, layer },
             FrameKind::Prove => Request::Prove { offset, len: body.u32()?, layer },
@@ -108,7 +109,10 @@ pub fn encode_request(view: ViewNumber, id: u64, request: &Request, out: &mut Ve
         }
         Request::Flush => header(FrameKind::Flush).append(&[], out),
         &Request::Read { offset, len, layer } => of_range(FrameKind::Read, offset, len, layer, out),
-        &Request::Digest { offset, len, layer } => of_range(FrameKind::Digest, offset, len, layer, out),
+        &Request::Digest { offset, len, layer, hash } => match hash {
+            HashFunction::Sha256 => of_range(FrameKind::Digest, offset, len, layer, out),
+            HashFunction::Blake3 => of_range(FrameKind::Blake3, offset, len, layer, out),
+        },
         &Request::Recall { offset, len, layer } => of_range(FrameKind::Recall, offset, len, layer, out),
         &Request::Save { offset, len, layer } => of_range(FrameKind::Save, offset, len, layer, out),
         &Request::Prove { offset, len, layer } => of_range(FrameKind::Prove, offset, len, layer, out),
@@ -206,9 +210,9 @@ mod tests {
             Request::Read { offset: u64::MAX, len: 512, layer: None },
             Request::Read { offset: 0, len: PAYLOAD_BYTES_MAX + 1, layer: None },
             Request::Read { offset: 0, len: 0, layer: None },
-            Request::Digest { offset: u64::MAX, len: 512, layer: None },
-            Request::Digest { offset: 0, len: PAYLOAD_BYTES_MAX + 1, layer: None },
-            Request::Digest { offset: 0, len: 0, layer: None },
+            Request::Digest { offset: u64::MAX, len: 512, layer: None, hash: HashFunction::Sha256 },
+            Request::Digest { offset: 0, len: PAYLOAD_BYTES_MAX + 1, layer: None, hash: HashFunction::Sha256 },
+            Request::Digest { offset: 0, len: 0, layer: None, hash: HashFunction::Sha256 },
             Request::Rows { first, count: 2 },
             Request::Rows { first: RegionIndex(0), count: ROWS_MAX + 1 },
             Request::Rows { first: RegionIndex(0), count: 0 },
@@ -242,7 +246,7 @@ mod tests {
         let (offset, durable) = (512, true);
         for request in [
             Request::Read { offset, len: 4096, layer },
-            Request::Digest { offset, len: 4096, layer: Some(Layer::LOWEST) },
+            Request::Digest { offset, len: 4096, layer: Some(Layer::LOWEST), hash: HashFunction::Sha256 },
             Request::Save { offset, len: 4096, layer },
             Request::Recall { offset, len: 4096, layer },
             Request::Zero { offset, len: 4096, durable, layer },

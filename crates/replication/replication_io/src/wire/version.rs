@@ -20,6 +20,7 @@ use super::WireError;
 /// | 8 | discarded sectors of a layer are sent as a map |
 /// | 9 | a replica may keep regions open, its digests may spare it a write, and it saves what a repair overwrites |
 /// | 10 | a replica tells unproven blocks from damaged ones, takes lost blocks, tells its last flush and its extents, and knows drives |
+/// | 11 | a replica computes digests with BLAKE3, too |
 ///
 /// Every change of the bytes or of what a peer may rely on makes a new version. The header of a frame, the first 12 bytes of
 /// an opening, and a whole refusal are the same in all versions. So two peers without a common
@@ -46,13 +47,15 @@ pub enum ProtocolVersion {
     V9 = 9,
     /// Adds `Prove`, `Lose`, `Extents`, `Hide`, `ExtentList`, `Unproven` and `SnapshotReadUnproven`, and the last flush in `Welcome`.
     V10 = 10,
+    /// Adds `Blake3`.
+    V11 = 11,
 }
 
 impl ProtocolVersion {
     /// The oldest version of this code.
     pub const LOWEST: ProtocolVersion = ProtocolVersion::V2;
     /// The newest version of this code.
-    pub const HIGHEST: ProtocolVersion = ProtocolVersion::V10;
+    pub const HIGHEST: ProtocolVersion = ProtocolVersion::V11;
 
     /// The newest version that this process speaks. That is [`HIGHEST`](Self::HIGHEST), unless a test has it play an
     /// earlier release.
@@ -92,7 +95,7 @@ impl TryFrom<u16> for ProtocolVersion {
 }
 
 /// All versions that this code speaks, from the oldest to the newest.
-const KNOWN: [ProtocolVersion; 9] = [
+const KNOWN: [ProtocolVersion; 10] = [
     ProtocolVersion::V2,
     ProtocolVersion::V3,
     ProtocolVersion::V4,
@@ -102,6 +105,7 @@ const KNOWN: [ProtocolVersion; 9] = [
     ProtocolVersion::V8,
     ProtocolVersion::V9,
     ProtocolVersion::V10,
+    ProtocolVersion::V11,
 ];
 
 #[cfg(test)]
@@ -115,10 +119,10 @@ mod tests {
         };
         assert_eq!(choose(1, 2).unwrap(), ProtocolVersion::V2);
         assert_eq!(choose(2, 7).unwrap(), ProtocolVersion::V7);
-        for (lowest, highest) in [(1, 10), (10, 10), (10, 11), (1, u16::MAX)] {
-            assert_eq!(choose(lowest, highest).unwrap(), ProtocolVersion::V10);
+        for (lowest, highest) in [(1, 11), (11, 11), (11, 12), (1, u16::MAX)] {
+            assert_eq!(choose(lowest, highest).unwrap(), ProtocolVersion::V11);
         }
-        for (lowest, highest) in [(1, 1), (11, 12)] {
+        for (lowest, highest) in [(1, 1), (12, 13)] {
             assert!(matches!(choose(lowest, highest), Err(WireError::NoCommonVersion { .. })));
         }
         for (lowest, highest) in [(0, 1), (2, 1), (0, 0)] {

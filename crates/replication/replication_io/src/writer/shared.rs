@@ -297,6 +297,9 @@ impl Shared {
                 connections.iter().all(|(_, connection, _)| connection.newest_version() >= ProtocolVersion::V10);
             state.writer.set_takes_losses(member, is_current);
             state.writer.set_knows_extents(member, is_current);
+            let knows_blake3 =
+                connections.iter().all(|(_, connection, _)| connection.newest_version() >= ProtocolVersion::V11);
+            state.writer.set_knows_blake3(member, knows_blake3);
             let node = state.node(member).clone();
             if is_current {
                 state.unaware_of_loss.remove(&node);
@@ -339,6 +342,7 @@ impl Shared {
             state.writer.set_knows_sums(member, true);
             state.writer.set_takes_losses(member, true);
             state.writer.set_knows_extents(member, true);
+            state.writer.set_knows_blake3(member, true);
         });
     }
 

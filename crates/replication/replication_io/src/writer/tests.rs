@@ -147,6 +147,7 @@ impl Cluster {
             below_min: BelowMin::Suspend,
             store_retry_us: 100_000,
             intent_flush_interval_us: 200_000,
+            busy_writes: 1000,
             open_limit: OpenLimit::DEFAULT,
             unflushed_bytes_max: 1 << 20,
             copy_chunk_bytes: 256 << 10,

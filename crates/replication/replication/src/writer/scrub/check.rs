@@ -66,8 +66,9 @@ impl Writer {
         let check =
             Check { todo, state: State::Comparing(asked), answers: Vec::new(), unproven: Vec::new(), is_void: false };
         self.scrub.checks.insert(number, check);
+        let hash = self.common_hash(asked);
         for member in asked.iter() {
-            let request = Request::Digest { offset, len: len as u32, layer: self.layer_of(&todo) };
+            let request = Request::Digest { offset, len: len as u32, layer: self.layer_of(&todo), hash };
             self.issue(member, ChannelId::CONTROL, Purpose::Digest(number), request, Payload::None);
         }
         true

@@ -156,6 +156,8 @@ impl World {
                 writer.set_knows_sums(member, true);
                 writer.set_knows_extents(member, is_thin);
                 writer.set_takes_losses(member, has_checksums);
+                // Nodes are upgraded, and go back.
+                writer.set_knows_blake3(member, !(session + u64::from(member.0)).is_multiple_of(4));
                 writer.connected(now, member, session, welcome);
             });
         }

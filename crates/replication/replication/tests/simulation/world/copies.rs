@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::{Checkpoint, Incarnation, Layer, View, ViewNumber};
-use replication::message::{Reply, Request};
+use replication::message::{HashFunction, Reply, Request};
 use replication::region::{RegionIndex, Row};
 use replication::replica::{self, Applied, ConnectionId, FlightId, PersistFailure, Refusal, Replica};
 use uuid::Uuid;
@@ -347,10 +347,13 @@ impl World {
                 }
             }
             Request::Lose { .. } => disk.end_write(flight.write.expect("a write has begun"), &flight.values),
-            Request::Digest { offset, len, layer } | Request::Save { offset, len, layer } => {
+            Request::Digest { offset, len, layer, .. } | Request::Save { offset, len, layer } => {
                 let (start, count) = (sector(offset), sector(len.into()));
                 let sectors = &disk.layers[&layer.unwrap_or(Layer::LOWEST)];
-                let digest = digest(&sectors.read(start, count));
+                let mut digest = digest(&sectors.read(start, count));
+                if let Request::Digest { hash: HashFunction::Blake3, .. } = flight.request {
+                    digest[0] = !digest[0];
+                }
                 result = match () {
                     () if sectors.is_damaged(start, count) => Err(5),
                     () if sectors.is_readable(start, count) => Ok(Applied::Digest(digest)),

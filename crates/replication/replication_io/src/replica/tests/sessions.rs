@@ -6,6 +6,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::*;
 use model::Checkpoint;
+use replication::message::HashFunction;
 use replication::message::PAYLOAD_BYTES_MAX;
 
 #[test]
@@ -44,9 +45,29 @@ fn created_copy_serves_every_request() {
     assert_eq!(client.ask(&request, &sparse).0, Reply::Done);
     assert_eq!(client.read(1 << 20, sparse.len() as u32), sparse);
     let digest = Reply::DigestOf(Sha256::digest(&sparse).into());
-    assert_eq!(client.reply(&Request::Digest { offset: 1 << 20, len: sparse.len() as u32, layer: None }), digest);
+    assert_eq!(
+        client.reply(&Request::Digest {
+            offset: 1 << 20,
+            len: sparse.len() as u32,
+            layer: None,
+            hash: HashFunction::Sha256
+        }),
+        digest
+    );
     let of_hole = Reply::DigestOf(Sha256::digest(vec![0; PAYLOAD_BYTES_MAX as usize]).into());
-    assert_eq!(client.reply(&Request::Digest { offset: 2 << 20, len: PAYLOAD_BYTES_MAX, layer: None }), of_hole);
+    assert_eq!(
+        client.reply(&Request::Digest {
+            offset: 2 << 20,
+            len: PAYLOAD_BYTES_MAX,
+            layer: None,
+            hash: HashFunction::Sha256
+        }),
+        of_hole
+    );
+    for (offset, bytes) in [(1 << 20, sparse), (2 << 20, vec![0; PAYLOAD_BYTES_MAX as usize])] {
+        let request = Request::Digest { offset, len: bytes.len() as u32, layer: None, hash: HashFunction::Blake3 };
+        assert_eq!(client.reply(&request), Reply::DigestOf(blake3::hash(&bytes).into()));
+    }
     assert_eq!(client.reply(&Request::Ping), Reply::Done);
 
     drop(client);
@@ -72,8 +93,14 @@ fn out_of_range_requests_fail_and_connection_continues() {
     assert_eq!(client.write(SIZE_BYTES - 512, &[1; 1024]), invalid, "beyond the end");
     assert_eq!(client.write(100, &[1; 512]), invalid, "not on a sector");
     assert_eq!(client.reply(&Request::Read { offset: SIZE_BYTES, len: 512, layer: None }), invalid);
-    assert_eq!(client.reply(&Request::Digest { offset: SIZE_BYTES - 512, len: 1024, layer: None }), invalid);
-    assert_eq!(client.reply(&Request::Digest { offset: 100, len: 512, layer: None }), invalid);
+    assert_eq!(
+        client.reply(&Request::Digest { offset: SIZE_BYTES - 512, len: 1024, layer: None, hash: HashFunction::Sha256 }),
+        invalid
+    );
+    assert_eq!(
+        client.reply(&Request::Digest { offset: 100, len: 512, layer: None, hash: HashFunction::Sha256 }),
+        invalid
+    );
     assert_eq!(client.reply(&Request::Zero { offset: 0, len: SIZE_BYTES + 512, durable: false, layer: None }), invalid);
     assert_eq!(client.reply(&Request::Rows { first: RegionIndex(1), count: REGIONS }), invalid);
     assert_eq!(client.reply(&settle(RegionIndex(REGIONS), 1)), invalid);
@@ -87,7 +114,10 @@ fn out_of_range_requests_fail_and_connection_continues() {
     assert_eq!(client.accept(scene.view(2)), Reply::Done);
     client.view = ViewNumber(1);
     assert_eq!(client.write(0, &[1; 512]), Reply::Superseded(ViewNumber(2)));
-    assert_eq!(client.reply(&Request::Digest { offset: 0, len: 512, layer: None }), Reply::Superseded(ViewNumber(2)));
+    assert_eq!(
+        client.reply(&Request::Digest { offset: 0, len: 512, layer: None, hash: HashFunction::Sha256 }),
+        Reply::Superseded(ViewNumber(2))
+    );
     client.view = ViewNumber(2);
     assert_eq!(client.read(0, 512), [0; 512]);
 }

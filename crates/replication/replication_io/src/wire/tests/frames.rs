@@ -12,7 +12,7 @@ use model::{
     Checkpoint, FailureMode, History, Incarnation, LEASE_MS_MAX, MEMBERS_MAX, Member, MemberState, Reign, View,
     ViewNumber, WriterId,
 };
-use replication::message::{Examination, Hello, PAYLOAD_BYTES_MAX, ROWS_MAX, Reply, Request, Welcome};
+use replication::message::{Examination, HashFunction, Hello, PAYLOAD_BYTES_MAX, ROWS_MAX, Reply, Request, Welcome};
 use replication::presence::Presence;
 use replication::region::{RegionIndex, Row, Stamp};
 
@@ -198,8 +198,25 @@ pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {
         ),
         (
             "digest",
-            Frame::Request(request(Request::Digest { offset: 1 << 40, len: 262144, layer: None })),
+            Frame::Request(request(Request::Digest {
+                offset: 1 << 40,
+                len: 262144,
+                layer: None,
+                hash: HashFunction::Sha256,
+            })),
             "0c 00 0000 04000000 0500000000000000 0807060504030201 0000000000010000 \
+                00000400"
+                .to_owned(),
+        ),
+        (
+            "blake3",
+            Frame::Request(request(Request::Digest {
+                offset: 1 << 40,
+                len: 262144,
+                layer: None,
+                hash: HashFunction::Blake3,
+            })),
+            "1c 00 0000 04000000 0500000000000000 0807060504030201 0000000000010000 \
                 00000400"
                 .to_owned(),
         ),
@@ -516,7 +533,7 @@ fn any_request() -> impl Strategy<Value = Request> {
         zero,
         Just(Request::Flush),
         payload.clone().prop_map(|(offset, len)| Request::Read { offset, len, layer: None }),
-        payload.prop_map(|(offset, len)| Request::Digest { offset, len, layer: None }),
+        payload.prop_map(|(offset, len)| Request::Digest { offset, len, layer: None, hash: HashFunction::Sha256 }),
         rows,
         (any::<u64>(), prop::collection::vec((any::<u32>().prop_map(RegionIndex), any_stamp()), 0..100))
             .prop_map(|(checkpoint, regions)| Request::Settle { checkpoint: Checkpoint(checkpoint), regions }),

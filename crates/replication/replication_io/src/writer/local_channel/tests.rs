@@ -152,6 +152,7 @@ fn memory(volume: Uuid) -> Memory {
         below_min: BelowMin::Suspend,
         store_retry_us: 50_000,
         intent_flush_interval_us: 1_000_000,
+        busy_writes: 1000,
         open_limit: OpenLimit::DEFAULT,
         unflushed_bytes_max: 1 << 20,
         copy_chunk_bytes: 1 << 16,
