@@ -186,7 +186,7 @@ impl Marks {
         for page in self.stored_pages()? {
             for pair in self.pairs_of(page)?.iter().filter(|pair| pair.needs_twin()) {
                 // The first read may have seen half of another process's change.
-                thread::sleep(PAUSE);
+                wait::pause(PAUSE);
                 if self.pair(pair.place.chunk)? == *pair {
                     self.note_damage(&self.first);
                     return Ok(true);
