@@ -12,7 +12,7 @@ use crate::guard::LocalCopies;
 use crate::record::HostRecord;
 use crate::{SiteError, SiteFiles, install};
 use host_disks::Host;
-use manager::durable::remove_durably;
+use process::durable::remove_durably;
 use view_store::dump::Dump;
 
 /// Finds the dumps of this host, and decides what becomes of each.

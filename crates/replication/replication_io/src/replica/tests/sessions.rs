@@ -64,7 +64,7 @@ fn created_copy_serves_every_request() {
         }),
         of_hole
     );
-    for (offset, bytes) in [(1 << 20, sparse), (2 << 20, vec![0; PAYLOAD_BYTES_MAX as usize])] {
+    for (offset, bytes) in [(1 << 20, sparse.clone()), (2 << 20, vec![0; PAYLOAD_BYTES_MAX as usize])] {
         let request = Request::Digest { offset, len: bytes.len() as u32, layer: None, hash: HashFunction::Blake3 };
         assert_eq!(client.reply(&request), Reply::DigestOf(blake3::hash(&bytes).into()));
     }
