@@ -82,46 +82,6 @@ fn a_disk_keeps_what_its_guests_write(sector_size: u32, [first, second]: [(u16, 
     backend.stop();
 }
 
-/// Its kernel sees the new size without a reboot, also after a pause in which the back end has restarted.
-#[test]
-fn disk_grows_while_guest_runs() {
-    let disk = Disk::create(64, 512);
-    let mut backend = Backend::start(&disk, Engine::IoUring, &[""; 0]);
-    let socket = backend.socket();
-    let machine = Machine { disk: &socket, queues: 2, start: Start::Kernel, job: include_str!("resize.sh") };
-    let mut guest = machine.boot();
-    guest.booted();
-    let resize = |mib: u64| {
-        succeed(Command::new(sealblk_program()).args(["volume", "resize"]).arg(&socket).arg(format!("{mib}M")))
-    };
-    let assert_uses = |guest: &mut RunningMachine, mib: u64| {
-        guest.answer_to("sectors", &(mib * MIB / 512).to_string());
-        guest.ok("grown");
-    };
-    assert_uses(&mut guest, 64);
-    resize(96);
-    assert_uses(&mut guest, 96);
-
-    guest.monitor().execute("stop", serde_json::json!({})).unwrap();
-    let shows_machine = || {
-        let status = Command::new(sealblk_program()).args(["volume", "status"]).arg(&socket).output().unwrap();
-        String::from_utf8_lossy(&status.stdout).contains("qemu-system")
-    };
-    backend.restart();
-    wait_until("the paused machine in the status", shows_machine);
-    resize(128);
-    backend.restart();
-    wait_until("the paused machine in the status", shows_machine);
-    guest.monitor().execute("cont", serde_json::json!({})).unwrap();
-    assert!(shows_machine(), "the disk looks unused until QEMU has connected again");
-    assert_uses(&mut guest, 128);
-    resize(1 << 20);
-    assert_uses(&mut guest, 1 << 20);
-    guest.answer_to("sectors", "end");
-    guest.done();
-    backend.stop();
-}
-
 /// Checksums of the file systems that a guest made.
 struct Written {
     ext4_digest: String,
@@ -191,50 +151,6 @@ fn give_back(guest: &mut RunningMachine, disk: &Disk) {
 }
 
 #[test]
-fn guest_survives_killed_back_end() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mount = Mount::ext4(LoopDevice::attach(folder.path(), 256 << 20, 512), folder.path());
-    let place = mount.path.clone();
-    let disk = Disk::create_in(&place, 128, 512);
-    let mut backend = Backend::start(&disk, Engine::IoUring, &[] as &[&str]);
-    let socket = backend.socket();
-    let machine = Machine { disk: &socket, queues: 2, start: Start::Kernel, job: include_str!("killed.sh") };
-    let mut guest = machine.boot();
-    guest.booted();
-    guest.asked("begun");
-    let (over, is_over) = channel();
-    let kills = Arc::new(AtomicU32::new(0));
-    let counted = kills.clone();
-    let killer = thread::spawn(move || {
-        while is_over.recv_timeout(Duration::from_millis(2500)) == Err(RecvTimeoutError::Timeout) {
-            // Meanwhile reads end, and writes that came before them do not.
-            let frozen = Frozen::freeze(&place);
-            thread::sleep(Duration::from_millis(500));
-            backend.kill();
-            drop(frozen);
-            backend.start_again();
-            counted.fetch_add(1, Ordering::Relaxed);
-        }
-        backend
-    });
-    guest.answer("go on");
-    guest.asked("killed");
-    while kills.load(Ordering::Relaxed) < 4 {
-        guest.answer("go on");
-        guest.asked("killed");
-    }
-    guest.answer("enough");
-    guest.ok("fio");
-    over.send(()).unwrap();
-    let backend = killer.join().unwrap();
-    guest.ok("fio-again");
-    guest.done();
-    backend.stop();
-    drop(disk);
-    drop(mount);
-}
-
-#[test]
 fn read_only_disk_refuses_writes() {
     let image = fs::read(Images::get().boot_disk()).expect("the boot disk");
     let disk = Disk::create(image.len() as u64 / MIB, 512);
@@ -248,6 +164,98 @@ fn read_only_disk_refuses_writes() {
     guest.ok("write-refused");
     guest.done();
     backend.stop();
+}
+
+mod tier_host {
+    use super::*;
+
+    #[test]
+    fn guest_survives_killed_back_end() {
+        let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let mount = Mount::ext4(LoopDevice::attach(folder.path(), 256 << 20, 512), folder.path());
+        let place = mount.path.clone();
+        let disk = Disk::create_in(&place, 128, 512);
+        let mut backend = Backend::start(&disk, Engine::IoUring, &[] as &[&str]);
+        let socket = backend.socket();
+        let machine = Machine { disk: &socket, queues: 2, start: Start::Kernel, job: include_str!("killed.sh") };
+        let mut guest = machine.boot();
+        guest.booted();
+        guest.asked("begun");
+        let (over, is_over) = channel();
+        let kills = Arc::new(AtomicU32::new(0));
+        let counted = kills.clone();
+        let killer = thread::spawn(move || {
+            while is_over.recv_timeout(Duration::from_millis(2500)) == Err(RecvTimeoutError::Timeout) {
+                // Meanwhile reads end, and writes that came before them do not.
+                let frozen = Frozen::freeze(&place);
+                thread::sleep(Duration::from_millis(500));
+                backend.kill();
+                drop(frozen);
+                backend.start_again();
+                counted.fetch_add(1, Ordering::Relaxed);
+            }
+            backend
+        });
+        guest.answer("go on");
+        guest.asked("killed");
+        while kills.load(Ordering::Relaxed) < 4 {
+            guest.answer("go on");
+            guest.asked("killed");
+        }
+        guest.answer("enough");
+        guest.ok("fio");
+        over.send(()).unwrap();
+        let backend = killer.join().unwrap();
+        guest.ok("fio-again");
+        guest.done();
+        backend.stop();
+        drop(disk);
+        drop(mount);
+    }
+}
+
+mod tier_system {
+    use super::*;
+
+    /// Its kernel sees the new size without a reboot, also after a pause in which the back end has restarted.
+    #[test]
+    fn disk_grows_while_guest_runs() {
+        let disk = Disk::create(64, 512);
+        let mut backend = Backend::start(&disk, Engine::IoUring, &[""; 0]);
+        let socket = backend.socket();
+        let machine = Machine { disk: &socket, queues: 2, start: Start::Kernel, job: include_str!("resize.sh") };
+        let mut guest = machine.boot();
+        guest.booted();
+        let resize = |mib: u64| {
+            succeed(Command::new(sealblk_program()).args(["volume", "resize"]).arg(&socket).arg(format!("{mib}M")))
+        };
+        let assert_uses = |guest: &mut RunningMachine, mib: u64| {
+            guest.answer_to("sectors", &(mib * MIB / 512).to_string());
+            guest.ok("grown");
+        };
+        assert_uses(&mut guest, 64);
+        resize(96);
+        assert_uses(&mut guest, 96);
+
+        guest.monitor().execute("stop", serde_json::json!({})).unwrap();
+        let shows_machine = || {
+            let status = Command::new(sealblk_program()).args(["volume", "status"]).arg(&socket).output().unwrap();
+            String::from_utf8_lossy(&status.stdout).contains("qemu-system")
+        };
+        backend.restart();
+        wait_until("the paused machine in the status", shows_machine);
+        resize(128);
+        backend.restart();
+        wait_until("the paused machine in the status", shows_machine);
+        guest.monitor().execute("cont", serde_json::json!({})).unwrap();
+        assert!(shows_machine(), "the disk looks unused until QEMU has connected again");
+        assert_uses(&mut guest, 128);
+        resize(1 << 20);
+        assert_uses(&mut guest, 1 << 20);
+        guest.answer_to("sectors", "end");
+        guest.done();
+        backend.stop();
+    }
 }
 
 /// As `md5sum` prints it. It finds damage as well as others, in half the time under emulation.

@@ -18,11 +18,6 @@ fn guest_moves_with_one_folder() {
     moves_about(Folder::create());
 }
 
-#[test]
-fn guest_moves_with_three_copies() {
-    moves_about(Copies::create());
-}
-
 /// Moves a guest there and back, in all as often as the variable `MOVES` says.
 fn moves_about(hosts: impl Hosts) {
     let moves = std::env::var("MOVES").map_or(MOVES, |text| text.parse().expect("MOVES is a number"));
@@ -249,6 +244,15 @@ fn migrated_guest_keeps_disk_when_it_is_cut_off_and_source_goes_on() {
     guest.assert_works();
     guest.end();
     hosts.end(1);
+}
+
+mod tier_system {
+    use super::*;
+
+    #[test]
+    fn guest_moves_with_three_copies() {
+        moves_about(Copies::create());
+    }
 }
 
 /// Longer than the writer waits for a copy.

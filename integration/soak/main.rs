@@ -47,26 +47,31 @@ fn fixed_seed_holds_beside_the_last_release() {
     assert_holds_briefly(setup);
 }
 
-#[test]
-fn random_faults_cause_no_error_in_linux_guest() {
-    assert_holds_briefly(Setup { has_linux_guest: true, ..author::setup(14) });
-}
+mod tier_long {
+    use super::*;
 
-/// `make soak`: one site after the other for `SOAK_SECONDS`, from `SEED` on. With `STORY`, that file is played instead.
-#[test]
-fn any_seed_holds_also_beside_the_last_release() {
-    let mut counts = Counts::default();
-    if let Some(file) = env::var_os("STORY").filter(|file| !file.is_empty()) {
-        let story = Story::parse(&fs::read_to_string(file).expect("the file that STORY names"));
-        return assert_holds(&story, Duration::MAX, &mut counts);
+    #[test]
+    fn random_faults_cause_no_error_in_linux_guest() {
+        assert_holds_briefly(Setup { has_linux_guest: true, ..author::setup(14) });
     }
-    let end = Instant::now() + number("SOAK_SECONDS").map_or(BRIEF_TIME, Duration::from_secs);
-    let mut seed = number("SEED").unwrap_or(4);
-    while let Some(left) = end.checked_duration_since(Instant::now()) {
-        assert_holds(&author::story(author::setup(seed), ROUNDS), left, &mut counts);
-        seed += 1;
+
+    /// `make soak`: one site after the other for `SOAK_SECONDS`, from `SEED` on. With `STORY`, that file is played
+    /// instead.
+    #[test]
+    fn any_seed_holds_also_beside_the_last_release() {
+        let mut counts = Counts::default();
+        if let Some(file) = env::var_os("STORY").filter(|file| !file.is_empty()) {
+            let story = Story::parse(&fs::read_to_string(file).expect("the file that STORY names"));
+            return assert_holds(&story, Duration::MAX, &mut counts);
+        }
+        let end = Instant::now() + number("SOAK_SECONDS").map_or(BRIEF_TIME, Duration::from_secs);
+        let mut seed = number("SEED").unwrap_or(4);
+        while let Some(left) = end.checked_duration_since(Instant::now()) {
+            assert_holds(&author::story(author::setup(seed), ROUNDS), left, &mut counts);
+            seed += 1;
+        }
+        assert_person_is_seldom_needed(&counts);
     }
-    assert_person_is_seldom_needed(&counts);
 }
 
 fn assert_holds_briefly(setup: Setup) {

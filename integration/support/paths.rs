@@ -1,8 +1,8 @@
 //! Where tests find the program under test, the repository, and room for their files.
 
-use std::env;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+use std::{env, thread};
 
 /// The absolute path of the program under test.
 ///
@@ -14,6 +14,11 @@ pub fn sealblk_program() -> &'static str {
         named.expect("no program to test: run `make test-only FILTER=NAME`, or set SEALBLK_PROGRAM to an absolute path")
     });
     &PROGRAM
+}
+
+/// The path of the running test in its program. Call this in the test's own thread.
+pub fn this_test() -> String {
+    thread::current().name().expect("the thread of a test").to_owned()
 }
 
 /// The root of this repository.

@@ -2,18 +2,18 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::{env, fs, thread};
+use std::{env, fs};
 
 use crate::archive;
 use crate::loopback::run;
-use crate::paths::{repository, target_folder};
+use crate::paths::{repository, target_folder, this_test};
 
 /// A release whose program tests run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Release {
     pub version: &'static str,
     commit: &'static str,
-    /// The tiers of tests go by name: a test that runs this release has this text in its path, and no other test has.
+    /// The text in the path of each test that runs this release. `.ci/tier` builds the program for such tests.
     name_in_tests: &'static str,
 }
 
@@ -25,8 +25,7 @@ impl Release {
     /// The program. Call this in the test's own thread.
     pub fn program(self) -> PathBuf {
         let Release { version, commit, name_in_tests } = self;
-        let thread = thread::current();
-        let test = thread.name().unwrap_or_default();
+        let test = this_test();
         assert!(test.contains(name_in_tests), "the test {test:?} runs {version}: put `{name_in_tests}` into its name");
         let program = target_folder().join(format!("releases/sealblk-{commit}"));
         assert!(program.exists(), "{} does not exist: run `.ci/build-release {commit}`", program.display());

@@ -13,18 +13,22 @@ use crate::host::{Host, NODES, tls};
 use crate::making::{ENCRYPTED, Replicated, connect, write_everywhere, write_key};
 use crate::with_each;
 
-#[test]
-fn backups_of_a_disk_in_a_folder() {
-    with_each("backups-folder", |host| check(host, "volume target"));
-}
+mod tier_host {
+    use super::*;
 
-#[test]
-fn backups_of_a_disk_with_copies() {
-    with_each("backups-copies", |host| {
-        certify(host);
-        start_replicas(host, &NODES[..3]);
-        check(host, &copies_and_target(host));
-    });
+    #[test]
+    fn backups_of_a_disk_in_a_folder() {
+        with_each("backups-folder", |host| check(host, "volume target"));
+    }
+
+    #[test]
+    fn backups_of_a_disk_with_copies() {
+        with_each("backups-copies", |host| {
+            certify(host);
+            start_replicas(host, &NODES[..3]);
+            check(host, &copies_and_target(host));
+        });
+    }
 }
 
 /// Restores each stored backup. Then adds a backup of the disk, which has to outlast the stored ones that it builds on.

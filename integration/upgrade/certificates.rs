@@ -10,35 +10,39 @@ use x509_parser::pem::parse_x509_pem;
 
 use crate::with_each;
 
-/// Nothing but the clock makes a certificate worthless.
-#[test]
-fn certificates_are_valid_in_their_time() {
-    with_each("certificates", |host| {
-        for node in ["node-a", "node-b", "node-c"] {
-            let of_node = |file: &str| host.path("certificates").join(node).join(file);
-            for ca in [of_node("ca.pem"), host.path("certificates/ca.pem")] {
-                let paths = TlsPaths { cert: of_node("cert.pem"), key: of_node("key.pem"), ca, crl: None };
-                let configs = Configs::load(&paths, begin(&paths.cert) + HOUR);
-                assert!(configs.expect("certificates").names.has(node));
-            }
-        }
-    });
-}
+mod tier_host {
+    use super::*;
 
-/// New certificates come from the authority that all nodes trust.
-#[test]
-fn authority_makes_certificates_for_new_nodes() {
-    with_each("certificates", |host| {
-        let folder = host.path("certificates");
-        let now = begin(&folder.join("ca.pem")) + HOUR;
-        let node = NewNode { name: "node-d".to_owned(), addresses: Vec::new() };
-        let done = bootstrap(&folder, &[node], HOUR, false, now).expect("a certificate");
-        assert!(!done.made_authority);
-        let of_node = |file| folder.join("node-d").join(file);
-        let paths =
-            TlsPaths { cert: of_node("cert.pem"), key: of_node("key.pem"), ca: folder.join("ca.pem"), crl: None };
-        assert!(Configs::load(&paths, now).is_ok());
-    });
+    /// Nothing but the clock makes a certificate worthless.
+    #[test]
+    fn certificates_are_valid_in_their_time() {
+        with_each("certificates", |host| {
+            for node in ["node-a", "node-b", "node-c"] {
+                let of_node = |file: &str| host.path("certificates").join(node).join(file);
+                for ca in [of_node("ca.pem"), host.path("certificates/ca.pem")] {
+                    let paths = TlsPaths { cert: of_node("cert.pem"), key: of_node("key.pem"), ca, crl: None };
+                    let configs = Configs::load(&paths, begin(&paths.cert) + HOUR);
+                    assert!(configs.expect("certificates").names.has(node));
+                }
+            }
+        });
+    }
+
+    /// New certificates come from the authority that all nodes trust.
+    #[test]
+    fn authority_makes_certificates_for_new_nodes() {
+        with_each("certificates", |host| {
+            let folder = host.path("certificates");
+            let now = begin(&folder.join("ca.pem")) + HOUR;
+            let node = NewNode { name: "node-d".to_owned(), addresses: Vec::new() };
+            let done = bootstrap(&folder, &[node], HOUR, false, now).expect("a certificate");
+            assert!(!done.made_authority);
+            let of_node = |file| folder.join("node-d").join(file);
+            let paths =
+                TlsPaths { cert: of_node("cert.pem"), key: of_node("key.pem"), ca: folder.join("ca.pem"), crl: None };
+            assert!(Configs::load(&paths, now).is_ok());
+        });
+    }
 }
 
 /// When a certificate became valid.

@@ -13,46 +13,6 @@ use crate::making::clones::{CLONE_KEY, WITHOUT_FILL, copies_options};
 use crate::with_each;
 
 #[test]
-fn deleted_parent_in_a_folder_goes_with_its_clone() {
-    with_each("folder-clone", |host| {
-        host.move_to_fixed_place();
-        let parent = deleted_folder(host);
-        check_snapshot(host, "volume", "monday", CLONE_KEY);
-        folders::check(host, &format!("{CLONE_KEY} {WITHOUT_FILL}"));
-        assert!(parent.exists(), "the parent has gone before its clone");
-        host.run("volume delete volume --yes");
-        assert!(!parent.exists(), "the parent is still there");
-    });
-}
-
-#[test]
-fn fill_of_a_clone_in_a_folder_goes_on_and_frees_the_snapshot() {
-    with_each("folder-clone-half-filled", |host| {
-        host.move_to_fixed_place();
-        // This merges all that no hold keeps.
-        host.run("volume snapshot parent v2");
-        host.run("volume delete-snapshot parent v2 --wait");
-        assert!(host.path("parent/layers").exists(), "the snapshot has gone before its clone");
-        check_and_fill_folder(host);
-        assert!(!host.path("parent/holds").exists(), "the hold is still there");
-        host.run("volume delete parent --yes");
-        check_snapshot(host, "volume", "monday", CLONE_KEY);
-        folders::check(host, CLONE_KEY);
-    });
-}
-
-#[test]
-fn clone_of_an_image_is_filled_and_does_without_it() {
-    with_each("folder-clone-of-image", |host| {
-        host.move_to_fixed_place();
-        check_and_fill_folder(host);
-        fs::remove_file(host.path("image.raw")).expect("removing the image");
-        check_snapshot(host, "volume", "monday", CLONE_KEY);
-        folders::check(host, CLONE_KEY);
-    });
-}
-
-#[test]
 fn deleted_parent_with_copies_goes_with_its_clone() {
     with_each("copies-clone", check_and_delete_clone_with_copies);
 }
@@ -78,6 +38,50 @@ fn fill_of_a_clone_with_copies_goes_on_and_frees_the_snapshot() {
         host.stop_replicas();
         copies::check(host, &NODES[..3], CLONE_KEY);
     });
+}
+
+mod tier_host {
+    use super::*;
+
+    #[test]
+    fn deleted_parent_in_a_folder_goes_with_its_clone() {
+        with_each("folder-clone", |host| {
+            host.move_to_fixed_place();
+            let parent = deleted_folder(host);
+            check_snapshot(host, "volume", "monday", CLONE_KEY);
+            folders::check(host, &format!("{CLONE_KEY} {WITHOUT_FILL}"));
+            assert!(parent.exists(), "the parent has gone before its clone");
+            host.run("volume delete volume --yes");
+            assert!(!parent.exists(), "the parent is still there");
+        });
+    }
+
+    #[test]
+    fn fill_of_a_clone_in_a_folder_goes_on_and_frees_the_snapshot() {
+        with_each("folder-clone-half-filled", |host| {
+            host.move_to_fixed_place();
+            // This merges all that no hold keeps.
+            host.run("volume snapshot parent v2");
+            host.run("volume delete-snapshot parent v2 --wait");
+            assert!(host.path("parent/layers").exists(), "the snapshot has gone before its clone");
+            check_and_fill_folder(host);
+            assert!(!host.path("parent/holds").exists(), "the hold is still there");
+            host.run("volume delete parent --yes");
+            check_snapshot(host, "volume", "monday", CLONE_KEY);
+            folders::check(host, CLONE_KEY);
+        });
+    }
+
+    #[test]
+    fn clone_of_an_image_is_filled_and_does_without_it() {
+        with_each("folder-clone-of-image", |host| {
+            host.move_to_fixed_place();
+            check_and_fill_folder(host);
+            fs::remove_file(host.path("image.raw")).expect("removing the image");
+            check_snapshot(host, "volume", "monday", CLONE_KEY);
+            folders::check(host, CLONE_KEY);
+        });
+    }
 }
 
 /// Checks every sector of a clone with copies and of its snapshot. Its deleted parent has to stay until the clone is deleted.

@@ -16,12 +16,6 @@ fn copies_that_were_stopped_in_order() {
     with_each("copies", |host| check(host, &NODES[..3], KEY));
 }
 
-/// Its region table has more than one block.
-#[test]
-fn copies_of_a_large_disk() {
-    with_each("copies-large", |host| check(host, &NODES[..3], KEY));
-}
-
 #[test]
 fn copies_that_were_never_served() {
     with_each("copies-never-served", |host| check(host, &NODES[..3], KEY));
@@ -53,62 +47,6 @@ fn copy_that_was_added_and_not_in_sync_yet() {
 }
 
 #[test]
-fn copies_with_snapshots_that_one_of_them_lacked() {
-    with_each("copies-snapshots", |host| {
-        check(host, &NODES[..3], KEY);
-        start_replicas(host, &["node-c"]);
-        check_snapshots(
-            host,
-            &format!("node-c/{}", host.volume()),
-            &format!("{KEY} {} {}", host.view(), tls("node-c")),
-        );
-    });
-}
-
-/// Its records are of the earlier version when all others are of today's, and the guest has written on.
-#[test]
-fn copy_that_comes_back_after_the_upgrade() {
-    for disk in ["copies", "copies-killed", "copies-behind"] {
-        with_each(disk, |host| {
-            certify(host);
-            start_replicas(host, &["node-a", "node-b"]);
-            let mut content = Content::load(&host.path("guest"));
-            let served = host.serve(&format!("{} {KEY} {}", host.on("node-a"), tls("node-a")));
-            let mut guest = Guest::connect(&served.socket);
-            guest.stay();
-            content.check(&mut guest);
-            for region in 0..4 {
-                content.write(&mut guest, (region << 22) + 8192, 512);
-            }
-            host.start_replica("node-c");
-            host.await_in_sync("node-a", 3);
-            content.check(&mut guest);
-            drop(guest);
-            served.stop();
-            host.stop_replicas();
-            assert_equal_copies(host, &NODES[..3]);
-        });
-    }
-}
-
-/// All processes are killed again and again, each time a little later.
-#[test]
-fn upgrade_that_is_interrupted_goes_on() {
-    with_each("copies-behind-killed", |host| {
-        certify(host);
-        let arguments = format!("{} {KEY} {}", host.on("node-a"), tls("node-a"));
-        for round in 0..20 {
-            NODES[..3].iter().for_each(|node| host.begin_replica(node));
-            let served = host.begin_to_serve(&arguments);
-            thread::sleep(Duration::from_millis(15) * round);
-            served.process.kill();
-            NODES[..3].iter().for_each(|node| host.kill_replica(node));
-        }
-        check(host, &NODES[..3], KEY);
-    });
-}
-
-#[test]
 fn copies_without_encryption() {
     with_each("copies-not-encrypted", check_without_encryption);
 }
@@ -136,27 +74,6 @@ fn copies_of_an_unfinished_scrub() {
 #[test]
 fn copies_that_have_grown() {
     with_each("copies-grown", |host| check(host, &NODES[..3], KEY));
-}
-
-#[test]
-fn view_that_is_lost_is_restored_from_copies() {
-    for disk in ["copies", "copies-behind", "copies-killed"] {
-        with_each(disk, |host| {
-            certify(host);
-            fs::remove_dir_all(host.path("views")).expect("removing the view");
-            fs::create_dir(host.path("views")).expect("a directory for views");
-            start_replicas(host, &NODES[..3]);
-            let member = format!("--member node-b={}", address("node-b"));
-            host.run(&format!(
-                "volume restore-view --id {} {} {member} --yes {}",
-                host.volume(),
-                host.view(),
-                tls("node-b")
-            ));
-            host.stop_replicas();
-            check(host, &NODES[..3], KEY);
-        });
-    }
 }
 
 /// The copies in sync are lost for good. The last one has everything until its replica was killed.
@@ -206,6 +123,97 @@ fn deleted_volume_stays_deleted() {
         host.run(&format!("replica clean node-c {} --yes", host.view()));
         assert!(!copy.exists(), "the copy is still there");
     });
+}
+
+mod tier_host {
+    use super::*;
+
+    #[test]
+    fn copies_with_snapshots_that_one_of_them_lacked() {
+        with_each("copies-snapshots", |host| {
+            check(host, &NODES[..3], KEY);
+            start_replicas(host, &["node-c"]);
+            check_snapshots(
+                host,
+                &format!("node-c/{}", host.volume()),
+                &format!("{KEY} {} {}", host.view(), tls("node-c")),
+            );
+        });
+    }
+}
+
+mod tier_long {
+    use super::*;
+
+    /// Its region table has more than one block.
+    #[test]
+    fn copies_of_a_large_disk() {
+        with_each("copies-large", |host| check(host, &NODES[..3], KEY));
+    }
+
+    /// Its records are of the earlier version when all others are of today's, and the guest has written on.
+    #[test]
+    fn copy_that_comes_back_after_the_upgrade() {
+        for disk in ["copies", "copies-killed", "copies-behind"] {
+            with_each(disk, |host| {
+                certify(host);
+                start_replicas(host, &["node-a", "node-b"]);
+                let mut content = Content::load(&host.path("guest"));
+                let served = host.serve(&format!("{} {KEY} {}", host.on("node-a"), tls("node-a")));
+                let mut guest = Guest::connect(&served.socket);
+                guest.stay();
+                content.check(&mut guest);
+                for region in 0..4 {
+                    content.write(&mut guest, (region << 22) + 8192, 512);
+                }
+                host.start_replica("node-c");
+                host.await_in_sync("node-a", 3);
+                content.check(&mut guest);
+                drop(guest);
+                served.stop();
+                host.stop_replicas();
+                assert_equal_copies(host, &NODES[..3]);
+            });
+        }
+    }
+
+    /// All processes are killed again and again, each time a little later.
+    #[test]
+    fn upgrade_that_is_interrupted_goes_on() {
+        with_each("copies-behind-killed", |host| {
+            certify(host);
+            let arguments = format!("{} {KEY} {}", host.on("node-a"), tls("node-a"));
+            for round in 0..20 {
+                NODES[..3].iter().for_each(|node| host.begin_replica(node));
+                let served = host.begin_to_serve(&arguments);
+                thread::sleep(Duration::from_millis(15) * round);
+                served.process.kill();
+                NODES[..3].iter().for_each(|node| host.kill_replica(node));
+            }
+            check(host, &NODES[..3], KEY);
+        });
+    }
+
+    #[test]
+    fn view_that_is_lost_is_restored_from_copies() {
+        for disk in ["copies", "copies-behind", "copies-killed"] {
+            with_each(disk, |host| {
+                certify(host);
+                fs::remove_dir_all(host.path("views")).expect("removing the view");
+                fs::create_dir(host.path("views")).expect("a directory for views");
+                start_replicas(host, &NODES[..3]);
+                let member = format!("--member node-b={}", address("node-b"));
+                host.run(&format!(
+                    "volume restore-view --id {} {} {member} --yes {}",
+                    host.volume(),
+                    host.view(),
+                    tls("node-b")
+                ));
+                host.stop_replicas();
+                check(host, &NODES[..3], KEY);
+            });
+        }
+    }
 }
 
 /// Serves the volume on the last member and then on the first, reads every sector each time, and compares the copies.

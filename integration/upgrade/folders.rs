@@ -10,52 +10,6 @@ use crate::host::Host;
 use crate::making::SNAPSHOTS;
 use crate::with_each;
 
-#[test]
-fn disk_with_sectors_of_512_bytes() {
-    with_each("folder-512", |host| check(host, "--key file:key.yaml"));
-}
-
-#[test]
-fn disk_with_sectors_of_4096_bytes_and_a_wrapped_key() {
-    with_each("folder-4096", |host| check(host, "--key file:key.yaml --namespace-key first.yaml"));
-}
-
-/// As `volume create --device` makes it.
-#[test]
-fn disk_whose_sectors_are_elsewhere() {
-    with_each("folder-512", |host| {
-        let (data, sectors) = (host.path("volume/data"), host.path("sectors"));
-        fs::rename(&data, &sectors).expect("moving the sectors");
-        symlink(&sectors, &data).expect("a link to them");
-        check(host, "--key file:key.yaml");
-    });
-}
-
-#[test]
-fn disk_without_encryption() {
-    with_each("folder-not-encrypted", |host| check(host, "--no-encryption"));
-}
-
-/// Its key is in a file of 64 bytes.
-#[test]
-fn disk_whose_process_was_killed() {
-    with_each("folder-killed", |host| check(host, "--key file:key"));
-}
-
-#[test]
-fn grown_disk() {
-    with_each("folder-grown", |host| check(host, "--key file:key.yaml"));
-}
-
-#[test]
-fn disk_with_snapshots_and_an_unfinished_merge() {
-    with_each("folder-snapshots", |host| {
-        check_snapshots(host, "volume", "--key file:key.yaml");
-        check(host, "--key file:key.yaml");
-        check_snapshots(host, "volume", "--key file:key.yaml");
-    });
-}
-
 /// Exports the stored snapshots of a disk, and checks every sector.
 pub fn check_snapshots(host: &Host, disk: &str, options: &str) {
     for name in SNAPSHOTS {
@@ -70,16 +24,66 @@ pub fn check_snapshot(host: &Host, disk: &str, name: &str, options: &str) {
     fs::remove_file(host.path("snapshot.raw")).expect("removing the image");
 }
 
-#[test]
-fn disk_can_be_enlarged_exported_and_deleted() {
-    with_each("folder-512", |host| {
-        host.run("volume resize volume 20M");
-        host.run("volume export volume disk.raw --key file:key.yaml");
-        assert_eq!(host.path("disk.raw").metadata().expect("the image").len(), 20 << 20);
-        Content::load(&host.path("guest")).check_image(&host.path("disk.raw"));
-        host.run("volume delete volume --yes");
-        assert!(!host.path("volume").exists(), "the directory is still there");
-    });
+mod tier_host {
+    use super::*;
+
+    #[test]
+    fn disk_with_sectors_of_512_bytes() {
+        with_each("folder-512", |host| check(host, "--key file:key.yaml"));
+    }
+
+    #[test]
+    fn disk_with_sectors_of_4096_bytes_and_a_wrapped_key() {
+        with_each("folder-4096", |host| check(host, "--key file:key.yaml --namespace-key first.yaml"));
+    }
+
+    /// As `volume create --device` makes it.
+    #[test]
+    fn disk_whose_sectors_are_elsewhere() {
+        with_each("folder-512", |host| {
+            let (data, sectors) = (host.path("volume/data"), host.path("sectors"));
+            fs::rename(&data, &sectors).expect("moving the sectors");
+            symlink(&sectors, &data).expect("a link to them");
+            check(host, "--key file:key.yaml");
+        });
+    }
+
+    #[test]
+    fn disk_without_encryption() {
+        with_each("folder-not-encrypted", |host| check(host, "--no-encryption"));
+    }
+
+    /// Its key is in a file of 64 bytes.
+    #[test]
+    fn disk_whose_process_was_killed() {
+        with_each("folder-killed", |host| check(host, "--key file:key"));
+    }
+
+    #[test]
+    fn grown_disk() {
+        with_each("folder-grown", |host| check(host, "--key file:key.yaml"));
+    }
+
+    #[test]
+    fn disk_with_snapshots_and_an_unfinished_merge() {
+        with_each("folder-snapshots", |host| {
+            check_snapshots(host, "volume", "--key file:key.yaml");
+            check(host, "--key file:key.yaml");
+            check_snapshots(host, "volume", "--key file:key.yaml");
+        });
+    }
+
+    #[test]
+    fn disk_can_be_enlarged_exported_and_deleted() {
+        with_each("folder-512", |host| {
+            host.run("volume resize volume 20M");
+            host.run("volume export volume disk.raw --key file:key.yaml");
+            assert_eq!(host.path("disk.raw").metadata().expect("the image").len(), 20 << 20);
+            Content::load(&host.path("guest")).check_image(&host.path("disk.raw"));
+            host.run("volume delete volume --yes");
+            assert!(!host.path("volume").exists(), "the directory is still there");
+        });
+    }
 }
 
 /// Reads every sector, changes some, and reads all again by another process.

@@ -41,13 +41,18 @@ use tempfile::TempDir;
 
 use host::Host;
 
-/// `stored/make` runs this with the program of a release, and keeps the disks by `STORE_IN`.
-#[test]
-fn disks_to_store_can_be_made() {
-    let folder = TempDir::new().expect("a directory for archives");
-    let folder = env::var_os("STORE_IN").map_or_else(|| folder.path().to_owned(), PathBuf::from);
-    let made = objects::in_cluster_network(Box::new(move || making::make_all(Path::new(sealblk_program()), &folder)));
-    assert!(made.is_ok(), "see above");
+mod tier_long {
+    use super::*;
+
+    /// `stored/make` runs this with the program of a release, and keeps the disks by `STORE_IN`.
+    #[test]
+    fn disks_to_store_can_be_made() {
+        let folder = TempDir::new().expect("a directory for archives");
+        let folder = env::var_os("STORE_IN").map_or_else(|| folder.path().to_owned(), PathBuf::from);
+        let made =
+            objects::in_cluster_network(Box::new(move || making::make_all(Path::new(sealblk_program()), &folder)));
+        assert!(made.is_ok(), "see above");
+    }
 }
 
 /// Runs a test with the disk of this name of each release that has one. The test has a network of its own.

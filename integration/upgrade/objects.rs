@@ -29,15 +29,6 @@ fn view_in_kubernetes() {
     });
 }
 
-/// An earlier view names the nodes that may write the volume, and today's definition of `Volume` has no field for them.
-#[test]
-fn view_in_kubernetes_without_encryption() {
-    with_each_in("copies-in-kubernetes-not-encrypted", in_cluster_network, |host| {
-        let _cluster = restore_objects(host, &["object.json"]);
-        check_without_encryption(host);
-    });
-}
-
 /// The hold is an annotation of the parent's object.
 #[test]
 fn deleted_parent_in_kubernetes_goes_with_its_clone() {
@@ -71,6 +62,20 @@ fn view_in_etcd() {
         host.views = Views::Etcd(format!("etcd:{client}"));
         check(host, &NODES[..3], KEY);
     });
+}
+
+mod tier_long {
+    use super::*;
+
+    /// An earlier view names the nodes that may write the volume, and today's definition of `Volume` has no field for
+    /// them.
+    #[test]
+    fn view_in_kubernetes_without_encryption() {
+        with_each_in("copies-in-kubernetes-not-encrypted", in_cluster_network, |host| {
+            let _cluster = restore_objects(host, &["object.json"]);
+            check_without_encryption(host);
+        });
+    }
 }
 
 /// Makes a disk whose view is in Kubernetes.

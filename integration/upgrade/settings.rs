@@ -10,13 +10,17 @@ use crate::host::{Host, NODES};
 use crate::making::{ENCRYPTED, Replicated};
 use crate::with_each;
 
-#[test]
-fn settings_files_with_every_option() {
-    with_each("settings", |host| {
-        host.run(&format!("tls bootstrap tls --node {}", NODES.join(" --node ")));
-        host.run("check-config replica.yaml disks/vm-1.yaml disks/vm-2.yaml");
-        read_by_settings(host);
-    });
+mod tier_host {
+    use super::*;
+
+    #[test]
+    fn settings_files_with_every_option() {
+        with_each("settings", |host| {
+            host.run(&format!("tls bootstrap tls --node {}", NODES.join(" --node ")));
+            host.run("check-config replica.yaml disks/vm-1.yaml disks/vm-2.yaml");
+            read_by_settings(host);
+        });
+    }
 }
 
 /// Makes settings with every option that a version has, and serves the disks by them.

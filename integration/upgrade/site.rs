@@ -11,19 +11,23 @@ use crate::host::{Host, NODES, address};
 use crate::making::{ENCRYPTED, Replicated, write_key};
 use crate::with_each;
 
-/// Upkeep finds the spare node only by its record, and has the volume's key only as a wrapped key.
-#[test]
-fn node_is_drained_by_stored_nodes_and_wrapped_key() {
-    with_each("site", |host| {
-        certify(host);
-        start_replicas(host, &NODES);
-        let upkeep = start_upkeep(host);
-        succeed(&mut with_defaults(host, "node drain node-c"));
-        drop(upkeep);
-        host.stop_replicas();
-        fs::remove_dir_all(host.path("tls")).expect("removing the certificates");
-        copies::check(host, &["node-a", "node-b", "node-d"], "--key file:key.yaml");
-    });
+mod tier_host {
+    use super::*;
+
+    /// Upkeep finds the spare node only by its record, and has the volume's key only as a wrapped key.
+    #[test]
+    fn node_is_drained_by_stored_nodes_and_wrapped_key() {
+        with_each("site", |host| {
+            certify(host);
+            start_replicas(host, &NODES);
+            let upkeep = start_upkeep(host);
+            succeed(&mut with_defaults(host, "node drain node-c"));
+            drop(upkeep);
+            host.stop_replicas();
+            fs::remove_dir_all(host.path("tls")).expect("removing the certificates");
+            copies::check(host, &["node-a", "node-b", "node-d"], "--key file:key.yaml");
+        });
+    }
 }
 
 /// Makes a site of four nodes, and a volume on three of them that is no host's disk.

@@ -21,26 +21,30 @@ use super::snapshot_objects::{define_snapshots, delete, key, restore, take};
 use crate::kubernetes::controller::SYSTEM;
 use crate::volumes::fixture::{deployed, succeed};
 
-#[test]
-fn machines_are_made_from_golden_images() {
-    let mut fixture = Fixture::start();
-    // A volume is made only on nodes with room for all of it.
-    let _room = [0, 1, 2].map(|node| {
-        fixture.cluster.kill_replica(node);
-        let room = SmallMemory::mount(fixture.cluster.copies(node), 200 << 30);
-        fixture.cluster.start_replica(node);
-        room
-    });
-    fixture.start_node(0);
-    define_snapshots(&fixture.cluster.cluster);
-    let platform = Platform::start(&fixture);
-    // Alone, as it prints a time.
-    large_image_is_read_at_once(&platform);
-    platform.tell(&[
-        ("storage_checkup_boots_ten_machines", storage_checkup_boots_ten_machines),
-        ("restored_machine_is_cloned_again", restored_machine_is_cloned_again),
-        ("namespace_goes_with_disk_snapshot_and_clone", namespace_goes_with_disk_snapshot_and_clone),
-    ]);
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn machines_are_made_from_golden_images() {
+        let mut fixture = Fixture::start();
+        // A volume is made only on nodes with room for all of it.
+        let _room = [0, 1, 2].map(|node| {
+            fixture.cluster.kill_replica(node);
+            let room = SmallMemory::mount(fixture.cluster.copies(node), 200 << 30);
+            fixture.cluster.start_replica(node);
+            room
+        });
+        fixture.start_node(0);
+        define_snapshots(&fixture.cluster.cluster);
+        let platform = Platform::start(&fixture);
+        // Alone, as it prints a time.
+        large_image_is_read_at_once(&platform);
+        platform.tell(&[
+            ("storage_checkup_boots_ten_machines", storage_checkup_boots_ten_machines),
+            ("restored_machine_is_cloned_again", restored_machine_is_cloned_again),
+            ("namespace_goes_with_disk_snapshot_and_clone", namespace_goes_with_disk_snapshot_and_clone),
+        ]);
+    }
 }
 
 fn large_image_is_read_at_once(platform: &Platform<'_>) {

@@ -65,34 +65,6 @@ fn clone_becomes_as_safe_as_its_class_asks() {
 }
 
 #[test]
-fn status_names_a_way_out_for_writes_that_wait_for_a_deleted_node() {
-    let mut fixture = Fixture::start();
-    (0..NODES).for_each(|node| drop(fixture.start_node_as_kubelet(node)));
-    let mut request = fixture.create_request(VOLUME);
-    request.parameters.insert("failureMode".to_owned(), "hard".to_owned());
-    let id = create(&fixture, &request).volume_id;
-    let mut guest = fixture.boot(0, &id);
-    fixture.cut_power(2);
-    fixture.cluster.cluster.kubectl(&["delete", "node", &name(2)]);
-
-    let mut status = fixture.cluster.command("status");
-    fixture.cluster.cluster.kubectl(&["apply", "-f", &format!("{DEPLOY}/tools/permissions.yaml")]);
-    status.envs(fixture.environment_of_tools());
-    let heartbeat = || fixture.cluster.cluster.get("", "node/node-a")["status"].to_string();
-    wait_until("the trouble in the node's heartbeat", || heartbeat().contains("its writes wait for copies"));
-    let mut said = String::new();
-    wait_until("the way out", || {
-        said = printed(&status.output().unwrap());
-        said.contains(WAY_OUT)
-    });
-    assert_eq!(said.matches("its writes wait for copies").count(), 1, "{said}");
-    let arguments = said.split_once(WAY_OUT).unwrap().1.lines().next().unwrap();
-    succeed(fixture.in_tools("set").args(arguments.split(' ')));
-    guest.write(0, &golden()[..4096]);
-    guest.flush();
-}
-
-#[test]
 fn commands_change_the_volume_of_a_running_pod() {
     let mut fixture = Fixture::start();
     (0..NODES).for_each(|node| drop(fixture.start_node_as_kubelet(node)));
@@ -145,104 +117,136 @@ fn commands_change_the_volume_of_a_running_pod() {
     fixture.assert_content(&id, &content, SIZE);
 }
 
-#[test]
-fn label_counts_only_when_it_changes() {
-    let fixture = Fixture::start_upkept(&[]);
-    let namespace = &fixture.cluster.namespace;
-    let mut request = fixture.create_request(VOLUME);
-    request.parameters.insert("failureMode".to_owned(), "2".to_owned());
-    let id = create(&fixture, &request).volume_id;
-    fixture.import(&id, &golden());
-    // As after an upgrade, the spec knows nothing of this label.
-    bind_pvc(&fixture, &json!({"storageos.com/replicas": "1"}));
-    wait_until("the label in the spec", || fixture.object(&id)["spec"]["replicasLabel"]["value"] == "1");
+mod tier_long {
+    use super::*;
 
-    for (value, words) in [("many", "a number from 0 to 5"), ("0", "needs 2 copies")] {
-        label(&fixture, &format!("storageos.com/replicas={value}"));
-        fixture.await_event(namespace, "LabelRefused", words);
+    #[test]
+    fn status_names_a_way_out_for_writes_that_wait_for_a_deleted_node() {
+        let mut fixture = Fixture::start();
+        (0..NODES).for_each(|node| drop(fixture.start_node_as_kubelet(node)));
+        let mut request = fixture.create_request(VOLUME);
+        request.parameters.insert("failureMode".to_owned(), "hard".to_owned());
+        let id = create(&fixture, &request).volume_id;
+        let mut guest = fixture.boot(0, &id);
+        fixture.cut_power(2);
+        fixture.cluster.cluster.kubectl(&["delete", "node", &name(2)]);
+
+        let mut status = fixture.cluster.command("status");
+        fixture.cluster.cluster.kubectl(&["apply", "-f", &format!("{DEPLOY}/tools/permissions.yaml")]);
+        status.envs(fixture.environment_of_tools());
+        let heartbeat = || fixture.cluster.cluster.get("", "node/node-a")["status"].to_string();
+        wait_until("the trouble in the node's heartbeat", || heartbeat().contains("its writes wait for copies"));
+        let mut said = String::new();
+        wait_until("the way out", || {
+            said = printed(&status.output().unwrap());
+            said.contains(WAY_OUT)
+        });
+        assert_eq!(said.matches("its writes wait for copies").count(), 1, "{said}");
+        let arguments = said.split_once(WAY_OUT).unwrap().1.lines().next().unwrap();
+        succeed(fixture.in_tools("set").args(arguments.split(' ')));
+        guest.write(0, &golden()[..4096]);
+        guest.flush();
     }
-    label(&fixture, "storageos.com/failure-mode=hard");
-    fixture.await_event(namespace, "LabelRefused", "its failure mode is 2");
-    assert!(fixture.object(&id)["spec"]["copies"].is_null());
-    assert_eq!(fixture.copies().len(), 3);
 
-    label(&fixture, "storageos.com/replicas=3");
-    fixture.await_event(namespace, "CopyCountUnmet", "bring a node back or add one");
-    label(&fixture, "storageos.com/replicas-");
-    fixture.await_whole(&id, 3);
+    #[test]
+    fn label_counts_only_when_it_changes() {
+        let fixture = Fixture::start_upkept(&[]);
+        let namespace = &fixture.cluster.namespace;
+        let mut request = fixture.create_request(VOLUME);
+        request.parameters.insert("failureMode".to_owned(), "2".to_owned());
+        let id = create(&fixture, &request).volume_id;
+        fixture.import(&id, &golden());
+        // As after an upgrade, the spec knows nothing of this label.
+        bind_pvc(&fixture, &json!({"storageos.com/replicas": "1"}));
+        wait_until("the label in the spec", || fixture.object(&id)["spec"]["replicasLabel"]["value"] == "1");
 
-    label(&fixture, "storageos.com/replicas=1");
-    fixture.await_whole(&id, 2);
-    wait_until("the end of the third copy", || fixture.copies().len() == 2);
-    fixture.assert_content(&id, &golden(), SIZE);
-}
-
-#[test]
-fn copy_follows_a_shared_disk_by_its_class_unless_the_pvc_forbids_it() {
-    let mut fixture = Fixture::start_upkept(&[]);
-    bind_pvc(&fixture, &json!({LOCALITY: "false"}));
-    let mut request = fixture.create_request(VOLUME);
-    request.parameters.insert(LOCALITY.to_owned(), "true".to_owned());
-    let id = create(&fixture, &request).volume_id;
-    fixture.import(&id, &golden());
-    let node = fixture.add_storage_node();
-    fixture.start_node(node);
-    // A fifth of the drive has to be free, which the drive of this machine may not be.
-    let _drive = drives::mount(&fixture, node, "default/a", 1 << 30);
-    let has_copy = || text(&fixture.object(&id)["status"]["nodes"]).contains(&name(node));
-    let mut guest = fixture.boot(node, &id);
-    // Each warning takes a round of upkeep.
-    let mut content = verify_during(&mut guest, golden(), || {
-        for round in 0..6 {
-            label(&fixture, &format!("storageos.com/replicas=round-{round}"));
-            fixture.await_event(SYSTEM, "LabelRefused", &format!("round-{round}"));
+        for (value, words) in [("many", "a number from 0 to 5"), ("0", "needs 2 copies")] {
+            label(&fixture, &format!("storageos.com/replicas={value}"));
+            fixture.await_event(namespace, "LabelRefused", words);
         }
-    });
-    assert!(!has_copy());
+        label(&fixture, "storageos.com/failure-mode=hard");
+        fixture.await_event(namespace, "LabelRefused", "its failure mode is 2");
+        assert!(fixture.object(&id)["spec"]["copies"].is_null());
+        assert_eq!(fixture.copies().len(), 3);
 
-    label(&fixture, &format!("{LOCALITY}-"));
-    wait_until("a copy on the guest's node", has_copy);
-    wait_until("the end of an old copy", || fixture.copies().len() == 2);
-    let disk = fixture.disks(node).remove(0);
-    let copies = fixture.cluster.copies(node).canonicalize().unwrap();
-    wait_until("a writer that has the copy open", || {
-        let Some(process) = server(&disk) else { return false };
-        let files = fs::read_dir(format!("/proc/{}/fd", process.as_raw_nonzero())).into_iter().flatten().flatten();
-        files
-            .filter_map(|file| file.path().read_link().ok())
-            .any(|file| file.starts_with(&copies) && file.ends_with("data"))
-    });
-    change(&mut guest, &mut content, 1000);
-    assert_reads(&mut guest, &content);
-    drop(guest);
-    fixture.await_whole(&id, 3);
-}
+        label(&fixture, "storageos.com/replicas=3");
+        fixture.await_event(namespace, "CopyCountUnmet", "bring a node back or add one");
+        label(&fixture, "storageos.com/replicas-");
+        fixture.await_whole(&id, 3);
 
-#[test]
-fn drivers_of_release_0_8_repair_beside_offers_that_they_do_not_know() {
-    let mut fixture = Fixture::start();
-    let [changed, damaged] = ["pvc-changed", "pvc-damaged"].map(|name| fixture.create(name));
-    fixture.program = Some(releases::Release::V0_8.program());
-    for node in 0..NODES {
-        fixture.start_node(node);
+        label(&fixture, "storageos.com/replicas=1");
+        fixture.await_whole(&id, 2);
+        wait_until("the end of the third copy", || fixture.copies().len() == 2);
+        fixture.assert_content(&id, &golden(), SIZE);
     }
-    fixture.modify(&changed, "replicas", "2").unwrap();
-    let offers = || fixture.cluster.cluster.get(SYSTEM, "configmap/sealblk-notices")["data"]["upkeep"].to_string();
-    wait_until("a new kind of offer", || offers().contains("compare"));
-    let copy = fixture.cluster.copies(0).join(text(&fixture.object(&damaged)["metadata"]["uid"]));
-    fixture.cluster.kill_replica(0);
-    fs::remove_dir_all(&copy).unwrap();
-    fixture.cluster.start_replica(0);
-    wait_until("a new copy", || copy.exists());
-    fixture.await_whole(&damaged, 3);
-    assert_eq!(fixture.copies().len(), 6);
 
-    fixture.program = None;
-    for node in 0..NODES {
-        fixture.kill_driver(&format!("node-{node}"));
+    #[test]
+    fn copy_follows_a_shared_disk_by_its_class_unless_the_pvc_forbids_it() {
+        let mut fixture = Fixture::start_upkept(&[]);
+        bind_pvc(&fixture, &json!({LOCALITY: "false"}));
+        let mut request = fixture.create_request(VOLUME);
+        request.parameters.insert(LOCALITY.to_owned(), "true".to_owned());
+        let id = create(&fixture, &request).volume_id;
+        fixture.import(&id, &golden());
+        let node = fixture.add_storage_node();
         fixture.start_node(node);
+        // A fifth of the drive has to be free, which the drive of this machine may not be.
+        let _drive = drives::mount(&fixture, node, "default/a", 1 << 30);
+        let has_copy = || text(&fixture.object(&id)["status"]["nodes"]).contains(&name(node));
+        let mut guest = fixture.boot(node, &id);
+        // Each warning takes a round of upkeep.
+        let mut content = verify_during(&mut guest, golden(), || {
+            for round in 0..6 {
+                label(&fixture, &format!("storageos.com/replicas=round-{round}"));
+                fixture.await_event(SYSTEM, "LabelRefused", &format!("round-{round}"));
+            }
+        });
+        assert!(!has_copy());
+
+        label(&fixture, &format!("{LOCALITY}-"));
+        wait_until("a copy on the guest's node", has_copy);
+        wait_until("the end of an old copy", || fixture.copies().len() == 2);
+        let disk = fixture.disks(node).remove(0);
+        let copies = fixture.cluster.copies(node).canonicalize().unwrap();
+        wait_until("a writer that has the copy open", || {
+            let Some(process) = server(&disk) else { return false };
+            let files = fs::read_dir(format!("/proc/{}/fd", process.as_raw_nonzero())).into_iter().flatten().flatten();
+            files
+                .filter_map(|file| file.path().read_link().ok())
+                .any(|file| file.starts_with(&copies) && file.ends_with("data"))
+        });
+        change(&mut guest, &mut content, 1000);
+        assert_reads(&mut guest, &content);
+        drop(guest);
+        fixture.await_whole(&id, 3);
     }
-    fixture.await_whole(&changed, 2);
+
+    #[test]
+    fn drivers_of_release_0_8_repair_beside_offers_that_they_do_not_know() {
+        let mut fixture = Fixture::start();
+        let [changed, damaged] = ["pvc-changed", "pvc-damaged"].map(|name| fixture.create(name));
+        fixture.program = Some(releases::Release::V0_8.program());
+        for node in 0..NODES {
+            fixture.start_node(node);
+        }
+        fixture.modify(&changed, "replicas", "2").unwrap();
+        let offers = || fixture.cluster.cluster.get(SYSTEM, "configmap/sealblk-notices")["data"]["upkeep"].to_string();
+        wait_until("a new kind of offer", || offers().contains("compare"));
+        let copy = fixture.cluster.copies(0).join(text(&fixture.object(&damaged)["metadata"]["uid"]));
+        fixture.cluster.kill_replica(0);
+        fs::remove_dir_all(&copy).unwrap();
+        fixture.cluster.start_replica(0);
+        wait_until("a new copy", || copy.exists());
+        fixture.await_whole(&damaged, 3);
+        assert_eq!(fixture.copies().len(), 6);
+
+        fixture.program = None;
+        for node in 0..NODES {
+            fixture.kill_driver(&format!("node-{node}"));
+            fixture.start_node(node);
+        }
+        fixture.await_whole(&changed, 2);
+    }
 }
 
 /// Creates the PVC that the fixture's requests name, for the volume [`VOLUME`].

@@ -259,40 +259,44 @@ fn disk_stays_a_disk_whatever_its_class_says(fixture: &Fixture) {
     }
 }
 
-#[test]
-fn node_that_was_cut_off_cannot_write_to_its_file_system_again() {
-    let mut fixture = Fixture::start();
-    fixture.start_node(0);
-    fixture.start_node(3);
-    let ext4 = file_system("ext4", &[]);
-    let id = make(&fixture, fixture.create_request("pvc-1"), &ext4);
-    let first = Use::begin(&fixture, 3, &id, &ext4);
-    let application = Application::start(&first.target);
-    application.await_progress();
-    let flushed = application.finish();
-    let stage = NodeStageVolumeRequest { volume_capability: Some(ext4.clone()), ..fixture.stage_request(&id) };
-    assert!(fixture.node(0).call::<()>("Node/NodeStageVolume", &stage).is_err(), "it is mounted on two nodes");
+mod tier_long {
+    use super::*;
 
-    let cut_off = server(&fixture.disks(3)[0]).unwrap();
-    let mut late = File::create(first.target.join("late")).unwrap();
-    late.write_all(b"text").unwrap();
-    kill_process(cut_off, Signal::STOP).unwrap();
-    let second = Use::begin(&fixture, 0, &id, &ext4);
-    flushed.assert_in(&second.target);
-    fs::write(second.target.join("new"), "text").unwrap();
-    kill_process(cut_off, Signal::CONT).unwrap();
-    assert!(late.sync_all().is_err());
-    drop(late);
-    second.end();
+    #[test]
+    fn node_that_was_cut_off_cannot_write_to_its_file_system_again() {
+        let mut fixture = Fixture::start();
+        fixture.start_node(0);
+        fixture.start_node(3);
+        let ext4 = file_system("ext4", &[]);
+        let id = make(&fixture, fixture.create_request("pvc-1"), &ext4);
+        let first = Use::begin(&fixture, 3, &id, &ext4);
+        let application = Application::start(&first.target);
+        application.await_progress();
+        let flushed = application.finish();
+        let stage = NodeStageVolumeRequest { volume_capability: Some(ext4.clone()), ..fixture.stage_request(&id) };
+        assert!(fixture.node(0).call::<()>("Node/NodeStageVolume", &stage).is_err(), "it is mounted on two nodes");
 
-    // A new pod on the first node gets a new device, while the old pod is still there.
-    let again = fixture.path("again");
-    first.publish(&again, false);
-    flushed.assert_in(&again);
-    assert_eq!(fs::read_to_string(again.join("new")).unwrap(), "text");
-    assert_eq!(fs::read_to_string(again.join("late")).unwrap_or_default(), "");
-    let condition = first.stats().volume_condition.unwrap();
-    assert!(condition.abnormal && condition.message.contains("start the pod again"), "{condition:?}");
-    first.unpublish(&again);
-    first.end();
+        let cut_off = server(&fixture.disks(3)[0]).unwrap();
+        let mut late = File::create(first.target.join("late")).unwrap();
+        late.write_all(b"text").unwrap();
+        kill_process(cut_off, Signal::STOP).unwrap();
+        let second = Use::begin(&fixture, 0, &id, &ext4);
+        flushed.assert_in(&second.target);
+        fs::write(second.target.join("new"), "text").unwrap();
+        kill_process(cut_off, Signal::CONT).unwrap();
+        assert!(late.sync_all().is_err());
+        drop(late);
+        second.end();
+
+        // A new pod on the first node gets a new device, while the old pod is still there.
+        let again = fixture.path("again");
+        first.publish(&again, false);
+        flushed.assert_in(&again);
+        assert_eq!(fs::read_to_string(again.join("new")).unwrap(), "text");
+        assert_eq!(fs::read_to_string(again.join("late")).unwrap_or_default(), "");
+        let condition = first.stats().volume_condition.unwrap();
+        assert!(condition.abnormal && condition.message.contains("start the pod again"), "{condition:?}");
+        first.unpublish(&again);
+        first.end();
+    }
 }

@@ -57,77 +57,6 @@ fn volumes_and_capacity_keep_to_single_drives_of_their_class() {
 }
 
 #[test]
-fn attributes_class_moves_served_and_idle_volumes_to_other_drives() {
-    let fixture = Fixture::start_upkept(&[]);
-    let [served, idle] = ["pvc-served", "pvc-idle"].map(|name| fixture.create(name));
-    fixture.import(&served, &golden());
-    assert_eq!(fixture.modify(&idle, "driveClass", "hdd").unwrap_err().code(), Code::InvalidArgument, "without data");
-    fixture.import(&idle, &golden());
-    assert_eq!(fixture.modify(&idle, "driveClass", "hdd").unwrap_err().code(), Code::InvalidArgument);
-    assert!(fixture.object(&idle)["spec"]["driveClass"].is_null());
-
-    let _drives = mount_on_all(&fixture, "hdd/a", 1 << 30);
-    verify_during(&mut fixture.boot(0, &served), golden(), || {
-        for id in [&served, &idle] {
-            fixture.modify(id, "driveClass", "hdd").unwrap();
-            assert_eq!(fixture.object(id)["status"]["view"]["upkeep"]["class"], "hdd");
-        }
-        for id in [&served, &idle] {
-            wait_until("copies on the new class", || is_on_class(&fixture, id, "hdd"));
-            fixture.await_whole(id, 3);
-        }
-        wait_until("empty roots", || (0..NODES).all(|node| is_empty(&fixture, node, "root")));
-    });
-    fixture.assert_content(&idle, &golden(), SIZE);
-}
-
-#[test]
-fn lost_drive_is_rebuilt_beside_it_and_emptied_when_it_returns() {
-    let fixture = Fixture::start_upkept(&["--replace-after=2s"]);
-    fs::create_dir(fixture.path("drive")).unwrap();
-    let drive = SmallMemory::mount(fixture.path("drive"), 1 << 30);
-    let plug_in = || {
-        let mount = BindMount::mount(&drive.path, &mount_point(&fixture, 0, "default/a"));
-        await_drive(&fixture, 0, "default/a");
-        mount
-    };
-    let plugged = plug_in();
-    let [kept, early, deleted] = ["pvc-kept", "pvc-deleted-early", "pvc-deleted"].map(|name| fixture.create(name));
-    fixture.import(&kept, &golden());
-    let id = report(&fixture, 0, "default/a").unwrap().id;
-    let set = |state| change_drive(&fixture.cluster.copies(0), DriveChange::Set { drive: id, state }).unwrap();
-    // Otherwise the root would take the copies.
-    let drain_root = DriveChange::Set { drive: model::DriveId::ROOT, state: DriveState::Draining };
-    change_drive(&fixture.cluster.copies(0), drain_root).unwrap();
-    set(DriveState::Draining);
-    fixture.await_event(SYSTEM, "DriveWaits", "no drive of the class default has room");
-    set(DriveState::Active);
-
-    drop(plugged);
-    wait_until("the drive in the status", || fixture.object(&kept)["status"].to_string().contains("drive default/a"));
-    let request = DeleteVolumeRequest { volume_id: early.clone(), secrets: fixture.secrets.clone() };
-    assert_eq!(fixture.controller().code::<()>("Controller/DeleteVolume", &request), Code::Unavailable);
-    let _other = mount(&fixture, 0, "default/b", 1 << 30);
-    wait_until("new copies", || report(&fixture, 0, "default/b").is_some_and(|drive| drive.copies == 2));
-    fixture.await_whole(&kept, 3);
-    fixture.await_whole(&deleted, 3);
-    fixture.delete_volume(&deleted);
-    set(DriveState::Removed);
-    fixture.delete_volume(&early);
-
-    let folders = || fs::read_dir(&drive.path).unwrap().flatten().filter(|entry| entry.path().is_dir()).count();
-    assert_eq!(folders(), 3);
-    let _plugged = plug_in();
-    wait_until("the end of the old copies", || folders() == 0);
-    fixture.assert_content(&kept, &golden(), SIZE);
-}
-
-#[test]
-fn lost_drive_keeps_the_snapshot_of_a_clone_that_a_restore_of_etcd_has_lost() {
-    keep_snapshot_of_hidden_clone(Hidden::Drive);
-}
-
-#[test]
 fn copy_that_does_not_open_keeps_the_snapshot_of_a_clone_that_a_restore_of_etcd_has_lost() {
     keep_snapshot_of_hidden_clone(Hidden::Copy);
 }
@@ -178,21 +107,103 @@ fn keep_snapshot_of_hidden_clone(hidden: Hidden) {
     assert!(has_snapshot(&fixture));
 }
 
-#[test]
-fn class_is_refused_beside_a_replica_of_release_0_8() {
-    let mut fixture = Fixture::start();
-    let _drives = mount_on_all(&fixture, "hdd/a", 1 << 30);
-    let old = fixture.add_storage_node();
-    fixture.cluster.kill_replica(old);
-    fixture.cluster.start_released_replica(old);
-    let request = of_class("hdd", fixture.create_request("pvc-1"));
-    let refused = fixture.controller().call::<CreateVolumeResponse>("Controller/CreateVolume", &request).unwrap_err();
-    assert!(refused.message().contains("until sealblk is upgraded on node node-e"), "{refused}");
-    assert_eq!(capacity(&fixture, "hdd"), 0);
+mod tier_long {
+    use super::*;
 
-    fixture.cluster.kill_replica(old);
-    fixture.cluster.start_replica(old);
-    assert!(is_on_class(&fixture, &create(&fixture, &request).volume_id, "hdd"));
+    #[test]
+    fn attributes_class_moves_served_and_idle_volumes_to_other_drives() {
+        let fixture = Fixture::start_upkept(&[]);
+        let [served, idle] = ["pvc-served", "pvc-idle"].map(|name| fixture.create(name));
+        fixture.import(&served, &golden());
+        assert_eq!(
+            fixture.modify(&idle, "driveClass", "hdd").unwrap_err().code(),
+            Code::InvalidArgument,
+            "without data"
+        );
+        fixture.import(&idle, &golden());
+        assert_eq!(fixture.modify(&idle, "driveClass", "hdd").unwrap_err().code(), Code::InvalidArgument);
+        assert!(fixture.object(&idle)["spec"]["driveClass"].is_null());
+
+        let _drives = mount_on_all(&fixture, "hdd/a", 1 << 30);
+        verify_during(&mut fixture.boot(0, &served), golden(), || {
+            for id in [&served, &idle] {
+                fixture.modify(id, "driveClass", "hdd").unwrap();
+                assert_eq!(fixture.object(id)["status"]["view"]["upkeep"]["class"], "hdd");
+            }
+            for id in [&served, &idle] {
+                wait_until("copies on the new class", || is_on_class(&fixture, id, "hdd"));
+                fixture.await_whole(id, 3);
+            }
+            wait_until("empty roots", || (0..NODES).all(|node| is_empty(&fixture, node, "root")));
+        });
+        fixture.assert_content(&idle, &golden(), SIZE);
+    }
+
+    #[test]
+    fn lost_drive_is_rebuilt_beside_it_and_emptied_when_it_returns() {
+        let fixture = Fixture::start_upkept(&["--replace-after=2s"]);
+        fs::create_dir(fixture.path("drive")).unwrap();
+        let drive = SmallMemory::mount(fixture.path("drive"), 1 << 30);
+        let plug_in = || {
+            let mount = BindMount::mount(&drive.path, &mount_point(&fixture, 0, "default/a"));
+            await_drive(&fixture, 0, "default/a");
+            mount
+        };
+        let plugged = plug_in();
+        let [kept, early, deleted] = ["pvc-kept", "pvc-deleted-early", "pvc-deleted"].map(|name| fixture.create(name));
+        fixture.import(&kept, &golden());
+        let id = report(&fixture, 0, "default/a").unwrap().id;
+        let set = |state| change_drive(&fixture.cluster.copies(0), DriveChange::Set { drive: id, state }).unwrap();
+        // Otherwise the root would take the copies.
+        let drain_root = DriveChange::Set { drive: model::DriveId::ROOT, state: DriveState::Draining };
+        change_drive(&fixture.cluster.copies(0), drain_root).unwrap();
+        set(DriveState::Draining);
+        fixture.await_event(SYSTEM, "DriveWaits", "no drive of the class default has room");
+        set(DriveState::Active);
+
+        drop(plugged);
+        wait_until("the drive in the status", || {
+            fixture.object(&kept)["status"].to_string().contains("drive default/a")
+        });
+        let request = DeleteVolumeRequest { volume_id: early.clone(), secrets: fixture.secrets.clone() };
+        assert_eq!(fixture.controller().code::<()>("Controller/DeleteVolume", &request), Code::Unavailable);
+        let _other = mount(&fixture, 0, "default/b", 1 << 30);
+        wait_until("new copies", || report(&fixture, 0, "default/b").is_some_and(|drive| drive.copies == 2));
+        fixture.await_whole(&kept, 3);
+        fixture.await_whole(&deleted, 3);
+        fixture.delete_volume(&deleted);
+        set(DriveState::Removed);
+        fixture.delete_volume(&early);
+
+        let folders = || fs::read_dir(&drive.path).unwrap().flatten().filter(|entry| entry.path().is_dir()).count();
+        assert_eq!(folders(), 3);
+        let _plugged = plug_in();
+        wait_until("the end of the old copies", || folders() == 0);
+        fixture.assert_content(&kept, &golden(), SIZE);
+    }
+
+    #[test]
+    fn lost_drive_keeps_the_snapshot_of_a_clone_that_a_restore_of_etcd_has_lost() {
+        keep_snapshot_of_hidden_clone(Hidden::Drive);
+    }
+
+    #[test]
+    fn class_is_refused_beside_a_replica_of_release_0_8() {
+        let mut fixture = Fixture::start();
+        let _drives = mount_on_all(&fixture, "hdd/a", 1 << 30);
+        let old = fixture.add_storage_node();
+        fixture.cluster.kill_replica(old);
+        fixture.cluster.start_released_replica(old);
+        let request = of_class("hdd", fixture.create_request("pvc-1"));
+        let refused =
+            fixture.controller().call::<CreateVolumeResponse>("Controller/CreateVolume", &request).unwrap_err();
+        assert!(refused.message().contains("until sealblk is upgraded on node node-e"), "{refused}");
+        assert_eq!(capacity(&fixture, "hdd"), 0);
+
+        fixture.cluster.kill_replica(old);
+        fixture.cluster.start_replica(old);
+        assert!(is_on_class(&fixture, &create(&fixture, &request).volume_id, "hdd"));
+    }
 }
 
 pub fn mount_on_all(fixture: &Fixture, drive: &str, bytes: u64) -> Vec<SmallMemory> {

@@ -167,28 +167,32 @@ fn pod_moves_after_a_blackout_although_a_copy_has_to_catch_up() {
     verify_during(&mut fixture.boot(0, &id), content, || ());
 }
 
-#[test]
-fn new_leader_does_not_take_an_old_loss_for_a_new_one() {
-    let mut fixture = Fixture::start();
-    let id = fixture.create("pvc-1");
-    fixture.drivers.remove(&format!("controller-{NODES}")).unwrap().terminate();
-    let tenant = Tenant::of(&fixture);
-    let long_ago = json!({"type": "Ready", "status": "Unknown", "lastTransitionTime": "2020-01-01T00:00:00Z"});
-    tenant.cluster.create(&json!({
-        "apiVersion": "v1", "kind": "Node", "metadata": {"name": "off"}, "status": {"conditions": [long_ago]},
-    }));
-    tenant.cluster.create(&json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name(LOST)}}));
-    tenant.claim("ours", "csi.sealblk.io", &id);
-    tenant.start_pod("labelled", Some("true"), Some("StatefulSet"), &["ours"]);
-    tenant.set_ready(LOST, "Unknown");
-    await_status(&fixture, "node node-d, node off: is not ready, and sealblk-csi has not reported");
+mod tier_long {
+    use super::*;
 
-    fixture.start_controller();
-    let tenant = Tenant::of(&fixture);
-    tenant.await_event("labelled", "node node-d");
-    let events = tenant.cluster.kubectl(&["-n", tenant.namespace, "get", "events"]);
-    assert!(!events.contains("too many nodes"), "{events}");
-    tenant.await_event("labelled", "deleted");
+    #[test]
+    fn new_leader_does_not_take_an_old_loss_for_a_new_one() {
+        let mut fixture = Fixture::start();
+        let id = fixture.create("pvc-1");
+        fixture.drivers.remove(&format!("controller-{NODES}")).unwrap().terminate();
+        let tenant = Tenant::of(&fixture);
+        let long_ago = json!({"type": "Ready", "status": "Unknown", "lastTransitionTime": "2020-01-01T00:00:00Z"});
+        tenant.cluster.create(&json!({
+            "apiVersion": "v1", "kind": "Node", "metadata": {"name": "off"}, "status": {"conditions": [long_ago]},
+        }));
+        tenant.cluster.create(&json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name(LOST)}}));
+        tenant.claim("ours", "csi.sealblk.io", &id);
+        tenant.start_pod("labelled", Some("true"), Some("StatefulSet"), &["ours"]);
+        tenant.set_ready(LOST, "Unknown");
+        await_status(&fixture, "node node-d, node off: is not ready, and sealblk-csi has not reported");
+
+        fixture.start_controller();
+        let tenant = Tenant::of(&fixture);
+        tenant.await_event("labelled", "node node-d");
+        let events = tenant.cluster.kubectl(&["-n", tenant.namespace, "get", "events"]);
+        assert!(!events.contains("too many nodes"), "{events}");
+        tenant.await_event("labelled", "deleted");
+    }
 }
 
 /// Runs `sealblk status` with the account of the tools' pod until it prints this text, and returns all that it prints.

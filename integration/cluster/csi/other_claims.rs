@@ -15,22 +15,6 @@ use crate::kubernetes::commands::{documented, replaced, run_commands};
 use crate::kubernetes::controller::{SYSTEM, await_key, await_obstacle, condition};
 use crate::volumes::fixture::succeed;
 
-#[test]
-fn key_follows_its_volume_to_another_claim() {
-    let fixture = Fixture::start();
-    Platform::start(&fixture).tell(&[
-        ("golden_image_is_cloned_in_both_directions", golden_image_is_cloned_in_both_directions),
-        ("clone_for_claim_that_has_a_key_already", clone_for_claim_that_has_a_key_already),
-        ("imported_disk_has_one_secret", imported_disk_has_one_secret),
-        ("velero_restores_through_its_own_namespace", velero_restores_through_its_own_namespace),
-        ("copied_annotations_share_no_key", copied_annotations_share_no_key),
-        ("clone_gets_no_key_that_it_names_beside_the_image", clone_gets_no_key_that_it_names_beside_the_image),
-        ("key_of_a_class_is_not_handed_out", key_of_a_class_is_not_handed_out),
-        ("earlier_volume_in_the_same_namespace", earlier_volume_in_the_same_namespace),
-        ("earlier_volume_in_another_namespace", earlier_volume_in_another_namespace),
-    ]);
-}
-
 /// CDI copies the annotations of the user's claim before the controller has seen that, or afterwards.
 fn golden_image_is_cloned_in_both_directions(platform: &Platform<'_>) {
     let [images, vms] = ["images", "vms"].map(|prefix| platform.controller.namespace(prefix));
@@ -179,22 +163,46 @@ fn unused_key(platform: &Platform<'_>, namespace: &str) -> (String, Value) {
     (name.to_owned(), platform.cluster.get(namespace, &format!("secret/{name}"))["data"]["key"].clone())
 }
 
-/// As after going back to it.
-#[test]
-fn last_release_opens_and_deletes_a_new_volume() {
-    let mut fixture = Fixture::start();
-    fixture.start_released_controller();
-    let platform = Platform::start(&fixture);
-    let vms = platform.controller.namespace("vms");
-    let volume = platform.disk((&vms, "disk"), &Value::Null, 10);
-    let today = platform.fixture.administer("export");
-    let mut export = Command::new(releases::program());
-    export.args(today.get_args()).current_dir(today.get_current_dir().expect("the nodes' directory"));
-    export.args([&format!("kubernetes:{}", volume.id), "-", &format!("--key=pvc:{vms}/disk")]);
-    assert!(succeed(&mut export).stdout == pattern(10, 1 << 20));
-    platform.delete(&vms, "pvc/disk");
-    Sidecars { cluster: platform.cluster, driver: platform.fixture.released_controller() }.delete(&volume);
-    assert!(!platform.cluster.exists(SYSTEM, &format!("volumes.sealblk.io/{}", volume.name)));
+mod tier_upgrade {
+    use super::*;
+
+    /// As after going back to it.
+    #[test]
+    fn last_release_opens_and_deletes_a_new_volume() {
+        let mut fixture = Fixture::start();
+        fixture.start_released_controller();
+        let platform = Platform::start(&fixture);
+        let vms = platform.controller.namespace("vms");
+        let volume = platform.disk((&vms, "disk"), &Value::Null, 10);
+        let today = platform.fixture.administer("export");
+        let mut export = Command::new(releases::program());
+        export.args(today.get_args()).current_dir(today.get_current_dir().expect("the nodes' directory"));
+        export.args([&format!("kubernetes:{}", volume.id), "-", &format!("--key=pvc:{vms}/disk")]);
+        assert!(succeed(&mut export).stdout == pattern(10, 1 << 20));
+        platform.delete(&vms, "pvc/disk");
+        Sidecars { cluster: platform.cluster, driver: platform.fixture.released_controller() }.delete(&volume);
+        assert!(!platform.cluster.exists(SYSTEM, &format!("volumes.sealblk.io/{}", volume.name)));
+    }
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn key_follows_its_volume_to_another_claim() {
+        let fixture = Fixture::start();
+        Platform::start(&fixture).tell(&[
+            ("golden_image_is_cloned_in_both_directions", golden_image_is_cloned_in_both_directions),
+            ("clone_for_claim_that_has_a_key_already", clone_for_claim_that_has_a_key_already),
+            ("imported_disk_has_one_secret", imported_disk_has_one_secret),
+            ("velero_restores_through_its_own_namespace", velero_restores_through_its_own_namespace),
+            ("copied_annotations_share_no_key", copied_annotations_share_no_key),
+            ("clone_gets_no_key_that_it_names_beside_the_image", clone_gets_no_key_that_it_names_beside_the_image),
+            ("key_of_a_class_is_not_handed_out", key_of_a_class_is_not_handed_out),
+            ("earlier_volume_in_the_same_namespace", earlier_volume_in_the_same_namespace),
+            ("earlier_volume_in_another_namespace", earlier_volume_in_another_namespace),
+        ]);
+    }
 }
 
 fn earlier_volume_in_the_same_namespace(platform: &Platform<'_>) {

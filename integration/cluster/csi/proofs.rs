@@ -25,31 +25,6 @@ pub fn await_proof(cluster: &Cluster, volume: &str, kind: &str, expected: &str) 
 }
 
 #[test]
-fn proofs_follow_keys_and_drivers_and_mix_with_the_last_release() {
-    let fixture = &mut Fixture::start();
-    let id = &fixture.create("pvc-1");
-    let cluster = fixture.cluster.cluster.clone();
-    cluster.create(&json!({
-        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
-        "metadata": {"namespace": fixture.cluster.namespace, "name": "disk"},
-        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}, "volumeName": "pvc-1"},
-    }));
-    for kind in ["CopiesProven", "DataProven", "KeyProven"] {
-        await_proof(&cluster, "pvc-1", kind, "True Proven");
-    }
-    for kind in ["ServedProven", "BackupProven"] {
-        await_proof(&cluster, "pvc-1", kind, "True Unneeded");
-    }
-    volume_made_by_hand_is_well(fixture);
-    operator_without_a_pod_is_a_problem(fixture);
-    pending_pvc_and_cordon_are_shown(fixture);
-    second_volume_of_a_pvc_name_has_its_own_proofs(fixture);
-    lost_and_wrong_keys_fail(fixture);
-    driver_is_upgraded_and_stops(fixture, id);
-    cluster_goes_back(fixture, id);
-}
-
-#[test]
 fn volume_is_not_well_without_its_view_or_the_node_of_its_writer() {
     let fixture = &mut Fixture::start();
     let id = &fixture.create("pvc-1");
@@ -172,6 +147,35 @@ fn pvc_that_is_applied_again_keeps_its_deleted_volume_and_needs_its_secret() {
     }
     fixture.controller().succeed::<()>("Controller/DeleteVolume", &request);
     await_proof(cluster, "pvc-1", "CopiesProven", "True Proven");
+}
+
+mod tier_upgrade {
+    use super::*;
+
+    #[test]
+    fn proofs_follow_keys_and_drivers_and_mix_with_the_last_release() {
+        let fixture = &mut Fixture::start();
+        let id = &fixture.create("pvc-1");
+        let cluster = fixture.cluster.cluster.clone();
+        cluster.create(&json!({
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"namespace": fixture.cluster.namespace, "name": "disk"},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}, "volumeName": "pvc-1"},
+        }));
+        for kind in ["CopiesProven", "DataProven", "KeyProven"] {
+            await_proof(&cluster, "pvc-1", kind, "True Proven");
+        }
+        for kind in ["ServedProven", "BackupProven"] {
+            await_proof(&cluster, "pvc-1", kind, "True Unneeded");
+        }
+        volume_made_by_hand_is_well(fixture);
+        operator_without_a_pod_is_a_problem(fixture);
+        pending_pvc_and_cordon_are_shown(fixture);
+        second_volume_of_a_pvc_name_has_its_own_proofs(fixture);
+        lost_and_wrong_keys_fail(fixture);
+        driver_is_upgraded_and_stops(fixture, id);
+        cluster_goes_back(fixture, id);
+    }
 }
 
 /// A PVC keeps the name of the driver in an annotation when it is moved to other storage.

@@ -13,57 +13,6 @@ use crate::kubernetes::commands::{documented, replaced, run_commands};
 use crate::kubernetes::controller::{DEPLOY, SYSTEM, await_obstacle, condition};
 use crate::volumes::fixture::succeed;
 
-#[test]
-fn volume_and_key_stay_until_they_are_deleted_or_shredded() {
-    let mut fixture = Fixture::start();
-    let platform = Platform::start(&fixture);
-    platform.tell(&[
-        ("retained_volume_outlives_its_namespace", retained_volume_outlives_its_namespace),
-        ("only_the_key_of_an_unclaimed_volume_is_shredded", only_the_key_of_an_unclaimed_volume_is_shredded),
-        ("secret_of_two_volumes_stays", secret_of_two_volumes_stays),
-        ("lost_secret_is_made_from_the_other", lost_secret_is_made_from_the_other),
-    ]);
-    let vms = platform.controller.namespace("vms");
-    let volume = platform.disk((&vms, "disk"), &Value::Null, 1);
-    let dry_run = ["delete", "crd/volumes.sealblk.io", "--dry-run=server"];
-    wait_until("the guard", || !platform.cluster.try_kubectl(&dry_run).status.success());
-    let uninstalled = platform.cluster.try_kubectl(&["delete", "-k", DEPLOY, "--ignore-not-found"]);
-    let refusals = String::from_utf8_lossy(&uninstalled.stderr).matches("there are volumes of sealblk").count();
-    assert!(!uninstalled.status.success() && refusals == 2, "{uninstalled:?}");
-    let configuration = platform.controller.configuration.clone();
-    platform.cluster.kubectl(&[
-        "delete",
-        "validatingwebhookconfiguration,mutatingwebhookconfiguration",
-        &configuration,
-    ]);
-    wait_until("the end of the other namespace", || !platform.cluster.exists("", "namespace/sealblk-replicas"));
-    drop(platform);
-
-    fixture.cluster.cluster.kubectl(&["apply", "-k", DEPLOY]);
-    fixture.kill_driver("controller-3");
-    fixture.start_controller();
-    let platform = Platform::start(&fixture);
-    platform.assert_has((&vms, "disk"), &volume, 1);
-    let other = platform.controller.namespace("vms");
-    let new = platform.disk((&other, "new"), &Value::Null, 2);
-    platform.assert_has((&other, "new"), &new, 2);
-
-    let refused = fixture.administer("delete").args([&format!("{other}/new"), "--yes"]).output().unwrap();
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("kubectl delete pvc"), "{refused:?}");
-
-    // Without volumes nothing is in the way, and no key is left.
-    let volumes = platform.cluster.get(SYSTEM, "volumes.sealblk.io");
-    for object in volumes["items"].as_array().expect("volumes") {
-        let id = format!("kubernetes:{SYSTEM}/{}", object["metadata"]["name"].as_str().expect("a name"));
-        succeed(fixture.administer("delete").args([&id, "--yes"]));
-        let destroyed = platform.cluster.get(SYSTEM, "configmap/sealblk-destroyed");
-        assert!(destroyed["data"][object["status"]["view"]["volume"].as_str().expect("an id")].is_string());
-    }
-    wait_until("the end of the guard", || platform.cluster.try_kubectl(&dry_run).status.success());
-    let keys = platform.cluster.kubectl(&["-n", SYSTEM, "get", "secrets", "-o", "name"]);
-    assert!(!keys.contains("pvc-") && fixture.copies().is_empty(), "{keys}");
-}
-
 fn retained_volume_outlives_its_namespace(platform: &Platform<'_>) {
     let [first, second] = ["first", "second"].map(|prefix| platform.controller.namespace(prefix));
     let volume = retained_disk(platform, &first, 3);
@@ -227,4 +176,59 @@ fn namespace_with_its_own_bindings_for_keys_can_be_deleted() {
 
     platform.sidecars().delete(&volume);
     assert!(fixture.copies().is_empty() && !cluster.exists(SYSTEM, &format!("secret/{}", volume.name)));
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn volume_and_key_stay_until_they_are_deleted_or_shredded() {
+        let mut fixture = Fixture::start();
+        let platform = Platform::start(&fixture);
+        platform.tell(&[
+            ("retained_volume_outlives_its_namespace", retained_volume_outlives_its_namespace),
+            ("only_the_key_of_an_unclaimed_volume_is_shredded", only_the_key_of_an_unclaimed_volume_is_shredded),
+            ("secret_of_two_volumes_stays", secret_of_two_volumes_stays),
+            ("lost_secret_is_made_from_the_other", lost_secret_is_made_from_the_other),
+        ]);
+        let vms = platform.controller.namespace("vms");
+        let volume = platform.disk((&vms, "disk"), &Value::Null, 1);
+        let dry_run = ["delete", "crd/volumes.sealblk.io", "--dry-run=server"];
+        wait_until("the guard", || !platform.cluster.try_kubectl(&dry_run).status.success());
+        let uninstalled = platform.cluster.try_kubectl(&["delete", "-k", DEPLOY, "--ignore-not-found"]);
+        let refusals = String::from_utf8_lossy(&uninstalled.stderr).matches("there are volumes of sealblk").count();
+        assert!(!uninstalled.status.success() && refusals == 2, "{uninstalled:?}");
+        let configuration = platform.controller.configuration.clone();
+        platform.cluster.kubectl(&[
+            "delete",
+            "validatingwebhookconfiguration,mutatingwebhookconfiguration",
+            &configuration,
+        ]);
+        wait_until("the end of the other namespace", || !platform.cluster.exists("", "namespace/sealblk-replicas"));
+        drop(platform);
+
+        fixture.cluster.cluster.kubectl(&["apply", "-k", DEPLOY]);
+        fixture.kill_driver("controller-3");
+        fixture.start_controller();
+        let platform = Platform::start(&fixture);
+        platform.assert_has((&vms, "disk"), &volume, 1);
+        let other = platform.controller.namespace("vms");
+        let new = platform.disk((&other, "new"), &Value::Null, 2);
+        platform.assert_has((&other, "new"), &new, 2);
+
+        let refused = fixture.administer("delete").args([&format!("{other}/new"), "--yes"]).output().unwrap();
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("kubectl delete pvc"), "{refused:?}");
+
+        // Without volumes nothing is in the way, and no key is left.
+        let volumes = platform.cluster.get(SYSTEM, "volumes.sealblk.io");
+        for object in volumes["items"].as_array().expect("volumes") {
+            let id = format!("kubernetes:{SYSTEM}/{}", object["metadata"]["name"].as_str().expect("a name"));
+            succeed(fixture.administer("delete").args([&id, "--yes"]));
+            let destroyed = platform.cluster.get(SYSTEM, "configmap/sealblk-destroyed");
+            assert!(destroyed["data"][object["status"]["view"]["volume"].as_str().expect("an id")].is_string());
+        }
+        wait_until("the end of the guard", || platform.cluster.try_kubectl(&dry_run).status.success());
+        let keys = platform.cluster.kubectl(&["-n", SYSTEM, "get", "secrets", "-o", "name"]);
+        assert!(!keys.contains("pvc-") && fixture.copies().is_empty(), "{keys}");
+    }
 }

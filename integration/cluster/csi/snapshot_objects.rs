@@ -25,20 +25,24 @@ use crate::kubernetes::commands::{documented, run_commands};
 use crate::kubernetes::controller::{SYSTEM, condition};
 use crate::volumes::fixture::succeed;
 
-#[test]
-fn kubevirt_and_velero_take_and_restore_snapshots() {
-    let mut fixture = Fixture::start();
-    fixture.start_node(0);
-    define_snapshots(&fixture.cluster.cluster);
-    let platform = Platform::start(&fixture);
-    // Alone, as it prints a time.
-    machine_is_frozen_saved_and_restored(&platform);
-    platform.tell(&[
-        ("velero_moves_a_snapshot_to_its_namespace", velero_moves_a_snapshot_to_its_namespace),
-        ("snapshot_outlives_claim_and_its_secret", snapshot_outlives_claim_and_its_secret),
-        ("snapshot_of_earlier_volume_outlives_its_claim", snapshot_of_earlier_volume_outlives_its_claim),
-        ("command_deletes_earlier_volume_with_its_kept_key", command_deletes_earlier_volume_with_its_kept_key),
-    ]);
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn kubevirt_and_velero_take_and_restore_snapshots() {
+        let mut fixture = Fixture::start();
+        fixture.start_node(0);
+        define_snapshots(&fixture.cluster.cluster);
+        let platform = Platform::start(&fixture);
+        // Alone, as it prints a time.
+        machine_is_frozen_saved_and_restored(&platform);
+        platform.tell(&[
+            ("velero_moves_a_snapshot_to_its_namespace", velero_moves_a_snapshot_to_its_namespace),
+            ("snapshot_outlives_claim_and_its_secret", snapshot_outlives_claim_and_its_secret),
+            ("snapshot_of_earlier_volume_outlives_its_claim", snapshot_of_earlier_volume_outlives_its_claim),
+            ("command_deletes_earlier_volume_with_its_kept_key", command_deletes_earlier_volume_with_its_kept_key),
+        ]);
+    }
 }
 
 fn machine_is_frozen_saved_and_restored(platform: &Platform<'_>) {

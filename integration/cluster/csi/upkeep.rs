@@ -158,39 +158,6 @@ impl Upkept {
 }
 
 #[test]
-fn all_nodes_are_replaced_by_adding_draining_and_deleting() {
-    let mut upkept = Upkept::start(&[]);
-    let _controllers = upkept.fixture.cluster.cluster.start_controller_manager();
-    let kinds = upkept.make_all_kinds();
-    upkept.keep_all_data(&kinds, |upkept| {
-        assert!(upkept.drain(0).wait().unwrap().success());
-        assert!(
-            upkept.volumes().iter().all(|volume| volume["status"]["view"]["members"][3].is_null()),
-            "no copy moves"
-        );
-        upkept.destroy(0);
-        upkept.kubectl("delete node node-a");
-
-        // There is no node for a new copy yet.
-        let mut drain = upkept.drain(1);
-        let events = || upkept.kubectl("-n default get events --field-selector reason=DrainWaits -o json");
-        wait_until("the reason for the wait", || events().contains("2/3: node-a is lost; no node can take a new copy"));
-        assert!(drain.try_wait().unwrap().is_none());
-        upkept.add_node();
-        assert!(drain.wait().unwrap().success());
-        upkept.destroy(1);
-        upkept.kubectl("delete node node-b");
-
-        upkept.add_node();
-        assert!(upkept.drain(2).wait().unwrap().success());
-        upkept.destroy(2);
-        upkept.kubectl("delete node node-c");
-        upkept.add_node();
-        upkept.await_whole_without(&[0, 1, 2]);
-    });
-}
-
-#[test]
 fn drain_waits_until_the_copy_of_a_hard_volume_has_moved() {
     let mut upkept = Upkept::start(&[]);
     let _controllers = upkept.fixture.cluster.cluster.start_controller_manager();
@@ -211,152 +178,196 @@ fn drain_waits_until_the_copy_of_a_hard_volume_has_moved() {
     });
 }
 
-#[test]
-fn nodes_die_one_by_one_and_every_status_says_so() {
-    repeat_if_late(|timing| {
-        let mut upkept = Upkept::start(&["--replace-after=2s"]);
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn all_nodes_are_replaced_by_adding_draining_and_deleting() {
+        let mut upkept = Upkept::start(&[]);
+        let _controllers = upkept.fixture.cluster.cluster.start_controller_manager();
         let kinds = upkept.make_all_kinds();
-        let cluster = &upkept.fixture.cluster;
-        let namespace = cluster.namespace.clone();
-        cluster.cluster.create(&json!({
-            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"namespace": namespace, "name": "disk"},
-            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}},
-                     "storageClassName": "", "volumeName": "pvc-idle"},
-        }));
-        let pvc = |upkept: &Upkept| upkept.fixture.cluster.cluster.get(&namespace, "persistentvolumeclaims/disk");
         upkept.keep_all_data(&kinds, |upkept| {
+            assert!(upkept.drain(0).wait().unwrap().success());
+            assert!(
+                upkept.volumes().iter().all(|volume| volume["status"]["view"]["members"][3].is_null()),
+                "no copy moves"
+            );
             upkept.destroy(0);
-            let lost = Instant::now();
-            wait_until("a true status", || upkept.volumes().iter().all(|volume| volume["status"]["inSync"] == "2/3"));
-            timing.expect_below("a true status of all volumes", lost.elapsed(), Duration::from_secs(30));
-            assert_eq!(upkept.status("pvc-kept")["nodes"].as_str().unwrap().len(), "node-b,node-c".len());
-            assert_eq!(upkept.status("pvc-clone")["observed"]["origin"], "2/3");
-            let message = condition(&pvc(upkept), "sealblk.io/Degraded")["message"].to_string();
-            assert!(message.contains("2 of 3 copies are in sync: node-a"), "{message}");
-            assert_eq!(upkept.metric(&["upkeep_copies_in_sync", "pvc-parent"]), Some(2));
-            assert_eq!(upkept.metric(&["upkeep_origin_copies_in_sync", "pvc-clone"]), Some(2));
-            assert_eq!(upkept.metric(&["upkeep_node_answers", "node-a"]), Some(0));
+            upkept.kubectl("delete node node-a");
+
+            // There is no node for a new copy yet.
+            let mut drain = upkept.drain(1);
+            let events = || upkept.kubectl("-n default get events --field-selector reason=DrainWaits -o json");
+            wait_until("the reason for the wait", || {
+                events().contains("2/3: node-a is lost; no node can take a new copy")
+            });
+            assert!(drain.try_wait().unwrap().is_none());
+            upkept.add_node();
+            assert!(drain.wait().unwrap().success());
+            upkept.destroy(1);
+            upkept.kubectl("delete node node-b");
 
             upkept.add_node();
-            upkept.await_whole_without(&[0]);
-            assert!(!pvc(upkept)["status"].to_string().contains("Degraded"));
-            for node in [1, 2] {
-                upkept.add_node();
-                upkept.destroy(node);
-                upkept.await_whole_without(&[node]);
-            }
+            assert!(upkept.drain(2).wait().unwrap().success());
+            upkept.destroy(2);
+            upkept.kubectl("delete node node-c");
+            upkept.add_node();
+            upkept.await_whole_without(&[0, 1, 2]);
         });
-    });
-}
+    }
 
-#[test]
-fn nodes_come_back_empty_leave_by_label_and_clean_up_after_themselves() {
-    let mut upkept = Upkept::start(&[]);
-    let [kept, deleted] = ["pvc-kept", "pvc-deleted"].map(|name| upkept.fixture.create(name));
-    upkept.fixture.import(&kept, &golden());
-    let copies_on = |upkept: &Upkept, node| {
-        let entries = fs::read_dir(upkept.fixture.cluster.copies(node)).unwrap().flatten();
-        entries.filter(|entry| entry.path().is_dir()).count()
-    };
-    wait_until("the guards", || (0..NODES).all(|node| !upkept.guards_on(node).is_empty()));
-    let round = |upkept: &Upkept| upkept.metric(&["upkeep_round_timestamp"]).unwrap();
-    let await_rounds = |upkept: &Upkept| {
-        let last = round(upkept);
-        wait_until("two rounds", || round(upkept) > last + 5);
-    };
-    let are_rounds_quiet = || {
-        let before = upkept.requests();
-        await_rounds(&upkept);
-        upkept.requests() == before
-    };
-    wait_until("the one look at the controllers' pods", || {
-        let requests = upkept.fixture.cluster.cluster.requests();
-        requests.iter().any(|request| request.uri.contains("component%3Dcontroller"))
-    });
-    wait_until("the last requests for the new volumes", are_rounds_quiet);
-    assert!(are_rounds_quiet(), "whole volumes cost the API server nothing");
+    #[test]
+    fn nodes_die_one_by_one_and_every_status_says_so() {
+        repeat_if_late(|timing| {
+            let mut upkept = Upkept::start(&["--replace-after=2s"]);
+            let kinds = upkept.make_all_kinds();
+            let cluster = &upkept.fixture.cluster;
+            let namespace = cluster.namespace.clone();
+            cluster.cluster.create(&json!({
+                "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"namespace": namespace, "name": "disk"},
+                "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}},
+                         "storageClassName": "", "volumeName": "pvc-idle"},
+            }));
+            let pvc = |upkept: &Upkept| upkept.fixture.cluster.cluster.get(&namespace, "persistentvolumeclaims/disk");
+            upkept.keep_all_data(&kinds, |upkept| {
+                upkept.destroy(0);
+                let lost = Instant::now();
+                wait_until("a true status", || {
+                    upkept.volumes().iter().all(|volume| volume["status"]["inSync"] == "2/3")
+                });
+                timing.expect_below("a true status of all volumes", lost.elapsed(), Duration::from_secs(30));
+                assert_eq!(upkept.status("pvc-kept")["nodes"].as_str().unwrap().len(), "node-b,node-c".len());
+                assert_eq!(upkept.status("pvc-clone")["observed"]["origin"], "2/3");
+                let message = condition(&pvc(upkept), "sealblk.io/Degraded")["message"].to_string();
+                assert!(message.contains("2 of 3 copies are in sync: node-a"), "{message}");
+                assert_eq!(upkept.metric(&["upkeep_copies_in_sync", "pvc-parent"]), Some(2));
+                assert_eq!(upkept.metric(&["upkeep_origin_copies_in_sync", "pvc-clone"]), Some(2));
+                assert_eq!(upkept.metric(&["upkeep_node_answers", "node-a"]), Some(0));
 
-    // A snapshot is taken while a node reboots, and another node is installed anew under its name.
-    upkept.fixture.cluster.kill_replica(0);
-    upkept.fixture.controller().snapshot(&kept, "monday");
-    upkept.fixture.cluster.start_replica(0);
-    upkept.await_whole_without(&[]);
-    upkept.destroy(1);
-    fs::create_dir(upkept.fixture.cluster.copies(1)).unwrap();
-    upkept.fixture.cluster.start_replica(1);
-    upkept.fixture.start_node(1);
-    wait_until("new copies", || copies_on(&upkept, 1) == 2);
-    upkept.await_whole_without(&[]);
-
-    // The deletion of a volume does not wait for a deleted node, which removes its copy when it returns.
-    upkept.fixture.cluster.kill_replica(2);
-    upkept.kubectl("delete node node-c");
-    let request = DeleteVolumeRequest { volume_id: deleted, secrets: upkept.fixture.secrets.clone() };
-    upkept.fixture.controller().call::<()>("Controller/DeleteVolume", &request).unwrap();
-    assert_eq!(upkept.volumes().len(), 1);
-    upkept.fixture.cluster.start_replica(2);
-    upkept.fixture.register(2);
-    wait_until("the end of the leftover", || copies_on(&upkept, 2) == 1);
-
-    upkept.add_node();
-    upkept.kubectl(&format!("label node node-a {LABEL}-"));
-    assert!(upkept.kubectl("get node node-a --show-labels").contains("sealblk-copies"), "its replica has to stay");
-    upkept.await_whole_without(&[0]);
-    upkept.add_node();
-    upkept.kubectl("annotate node node-b sealblk.io/evacuate=true");
-    upkept.await_whole_without(&[0, 1]);
-    wait_until("empty nodes", || copies_on(&upkept, 0) + copies_on(&upkept, 1) == 0);
-    wait_until("a plain node", || !upkept.kubectl("get node node-a --show-labels").contains("sealblk"));
-    upkept.fixture.assert_content(&kept, &golden(), SIZE);
-}
-
-#[test]
-fn scrub_repairs_an_idle_volume_and_makes_way_for_a_machine_and_for_a_deletion() {
-    repeat_if_late(|timing| {
-        let upkept = Upkept::start(&["--scrub-every=1s"]);
-        let small = upkept.fixture.create("pvc-small");
-        // The import takes the volume from any scrub.
-        upkept.fixture.import(&small, &golden());
-        let volume = upkept.status("pvc-small")["view"]["volume"].as_str().unwrap().to_owned();
-        let data = |node| upkept.fixture.cluster.copies(node).join(&volume).join("data");
-        let file = fs::File::options().write(true).open(data(1)).unwrap();
-        std::os::unix::fs::FileExt::write_all_at(&file, &[0xEE; 4096], 8192).unwrap();
-        file.sync_all().unwrap();
-        wait_until("equal copies", || fs::read(data(0)).unwrap() == fs::read(data(1)).unwrap());
-        upkept.fixture.assert_content(&small, &golden(), SIZE);
-        upkept.fixture.delete_volume(&small);
-
-        let capacity_range = Some(CapacityRange { required_bytes: 8 << 30, limit_bytes: 0 });
-        let request = CreateVolumeRequest { capacity_range, ..upkept.fixture.create_request("pvc-large") };
-        let large = create(&upkept.fixture, &request).volume_id;
-        // A scrub passes over holes. These zeros give it something to read.
-        let volume = upkept.status("pvc-large")["view"]["volume"].as_str().unwrap().to_owned();
-        let data = upkept.fixture.cluster.copies(0).join(volume).join("data");
-        let mut file = fs::File::options().write(true).open(data).unwrap();
-        let zeros = vec![0; 1 << 20];
-        for _ in 0..1024 {
-            std::io::Write::write_all(&mut file, &zeros).unwrap();
-        }
-        file.sync_all().unwrap();
-        let await_repair = || {
-            let is_repair =
-                |view: &Value| view["writer"]["attachment"].as_str().is_some_and(|id| id.starts_with("6d656e64"));
-            wait_until("a repair", || is_repair(&upkept.status("pvc-large")["view"]));
-            let status =
-                || succeed(upkept.fixture.cluster.command("replica").args(["status", "node-a", "--json"])).stdout;
-            wait_until("its connection", || {
-                String::from_utf8_lossy(&status()).replace(' ', "").contains("\"connections\":1")
+                upkept.add_node();
+                upkept.await_whole_without(&[0]);
+                assert!(!pvc(upkept)["status"].to_string().contains("Degraded"));
+                for node in [1, 2] {
+                    upkept.add_node();
+                    upkept.destroy(node);
+                    upkept.await_whole_without(&[node]);
+                }
             });
+        });
+    }
+
+    #[test]
+    fn nodes_come_back_empty_leave_by_label_and_clean_up_after_themselves() {
+        let mut upkept = Upkept::start(&[]);
+        let [kept, deleted] = ["pvc-kept", "pvc-deleted"].map(|name| upkept.fixture.create(name));
+        upkept.fixture.import(&kept, &golden());
+        let copies_on = |upkept: &Upkept, node| {
+            let entries = fs::read_dir(upkept.fixture.cluster.copies(node)).unwrap().flatten();
+            entries.filter(|entry| entry.path().is_dir()).count()
         };
-        await_repair();
-        let began = Instant::now();
-        let mut guest = upkept.fixture.boot(GUESTS, &large);
-        guest.write(0, &[7; 4096]);
-        timing.expect_below("the machine's first write", began.elapsed(), Duration::from_secs(20));
-        drop(guest);
-        upkept.fixture.node(GUESTS).succeed::<()>("Node/NodeUnstageVolume", &upkept.fixture.unstage_request(&large));
-        await_repair();
-        upkept.fixture.delete_volume(&large);
-        assert_eq!(upkept.fixture.copies().len(), 0);
-    });
+        wait_until("the guards", || (0..NODES).all(|node| !upkept.guards_on(node).is_empty()));
+        let round = |upkept: &Upkept| upkept.metric(&["upkeep_round_timestamp"]).unwrap();
+        let await_rounds = |upkept: &Upkept| {
+            let last = round(upkept);
+            wait_until("two rounds", || round(upkept) > last + 5);
+        };
+        let are_rounds_quiet = || {
+            let before = upkept.requests();
+            await_rounds(&upkept);
+            upkept.requests() == before
+        };
+        wait_until("the one look at the controllers' pods", || {
+            let requests = upkept.fixture.cluster.cluster.requests();
+            requests.iter().any(|request| request.uri.contains("component%3Dcontroller"))
+        });
+        wait_until("the last requests for the new volumes", are_rounds_quiet);
+        assert!(are_rounds_quiet(), "whole volumes cost the API server nothing");
+
+        // A snapshot is taken while a node reboots, and another node is installed anew under its name.
+        upkept.fixture.cluster.kill_replica(0);
+        upkept.fixture.controller().snapshot(&kept, "monday");
+        upkept.fixture.cluster.start_replica(0);
+        upkept.await_whole_without(&[]);
+        upkept.destroy(1);
+        fs::create_dir(upkept.fixture.cluster.copies(1)).unwrap();
+        upkept.fixture.cluster.start_replica(1);
+        upkept.fixture.start_node(1);
+        wait_until("new copies", || copies_on(&upkept, 1) == 2);
+        upkept.await_whole_without(&[]);
+
+        // The deletion of a volume does not wait for a deleted node, which removes its copy when it returns.
+        upkept.fixture.cluster.kill_replica(2);
+        upkept.kubectl("delete node node-c");
+        let request = DeleteVolumeRequest { volume_id: deleted, secrets: upkept.fixture.secrets.clone() };
+        upkept.fixture.controller().call::<()>("Controller/DeleteVolume", &request).unwrap();
+        assert_eq!(upkept.volumes().len(), 1);
+        upkept.fixture.cluster.start_replica(2);
+        upkept.fixture.register(2);
+        wait_until("the end of the leftover", || copies_on(&upkept, 2) == 1);
+
+        upkept.add_node();
+        upkept.kubectl(&format!("label node node-a {LABEL}-"));
+        assert!(upkept.kubectl("get node node-a --show-labels").contains("sealblk-copies"), "its replica has to stay");
+        upkept.await_whole_without(&[0]);
+        upkept.add_node();
+        upkept.kubectl("annotate node node-b sealblk.io/evacuate=true");
+        upkept.await_whole_without(&[0, 1]);
+        wait_until("empty nodes", || copies_on(&upkept, 0) + copies_on(&upkept, 1) == 0);
+        wait_until("a plain node", || !upkept.kubectl("get node node-a --show-labels").contains("sealblk"));
+        upkept.fixture.assert_content(&kept, &golden(), SIZE);
+    }
+
+    #[test]
+    fn scrub_repairs_an_idle_volume_and_makes_way_for_a_machine_and_for_a_deletion() {
+        repeat_if_late(|timing| {
+            let upkept = Upkept::start(&["--scrub-every=1s"]);
+            let small = upkept.fixture.create("pvc-small");
+            // The import takes the volume from any scrub.
+            upkept.fixture.import(&small, &golden());
+            let volume = upkept.status("pvc-small")["view"]["volume"].as_str().unwrap().to_owned();
+            let data = |node| upkept.fixture.cluster.copies(node).join(&volume).join("data");
+            let file = fs::File::options().write(true).open(data(1)).unwrap();
+            std::os::unix::fs::FileExt::write_all_at(&file, &[0xEE; 4096], 8192).unwrap();
+            file.sync_all().unwrap();
+            wait_until("equal copies", || fs::read(data(0)).unwrap() == fs::read(data(1)).unwrap());
+            upkept.fixture.assert_content(&small, &golden(), SIZE);
+            upkept.fixture.delete_volume(&small);
+
+            let capacity_range = Some(CapacityRange { required_bytes: 8 << 30, limit_bytes: 0 });
+            let request = CreateVolumeRequest { capacity_range, ..upkept.fixture.create_request("pvc-large") };
+            let large = create(&upkept.fixture, &request).volume_id;
+            // A scrub passes over holes. These zeros give it something to read.
+            let volume = upkept.status("pvc-large")["view"]["volume"].as_str().unwrap().to_owned();
+            let data = upkept.fixture.cluster.copies(0).join(volume).join("data");
+            let mut file = fs::File::options().write(true).open(data).unwrap();
+            let zeros = vec![0; 1 << 20];
+            for _ in 0..1024 {
+                std::io::Write::write_all(&mut file, &zeros).unwrap();
+            }
+            file.sync_all().unwrap();
+            let await_repair = || {
+                let is_repair =
+                    |view: &Value| view["writer"]["attachment"].as_str().is_some_and(|id| id.starts_with("6d656e64"));
+                wait_until("a repair", || is_repair(&upkept.status("pvc-large")["view"]));
+                let status =
+                    || succeed(upkept.fixture.cluster.command("replica").args(["status", "node-a", "--json"])).stdout;
+                wait_until("its connection", || {
+                    String::from_utf8_lossy(&status()).replace(' ', "").contains("\"connections\":1")
+                });
+            };
+            await_repair();
+            let began = Instant::now();
+            let mut guest = upkept.fixture.boot(GUESTS, &large);
+            guest.write(0, &[7; 4096]);
+            timing.expect_below("the machine's first write", began.elapsed(), Duration::from_secs(20));
+            drop(guest);
+            upkept
+                .fixture
+                .node(GUESTS)
+                .succeed::<()>("Node/NodeUnstageVolume", &upkept.fixture.unstage_request(&large));
+            await_repair();
+            upkept.fixture.delete_volume(&large);
+            assert_eq!(upkept.fixture.copies().len(), 0);
+        });
+    }
 }

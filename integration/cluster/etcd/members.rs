@@ -37,27 +37,31 @@ fn moved_learner_lacks_its_vote_and_one_voter_outvotes_nobody() {
     assert!(members.survey().unwrap().members[0].has_vote());
 }
 
-#[test]
-fn only_a_member_that_a_majority_contradicts_is_outvoted() {
-    let etcd = Etcd::of_voters(3);
-    etcd.fill();
-    etcd.assert_equal_under_load();
-    etcd.allow_only_the_prefix();
-    assert!(matches!(etcd.compare(), Agreement::Equal));
-    etcd.damage(1, b'1');
-    assert!(matches!(etcd.compare(), Agreement::Outvoted(names) if names == [name(1)]));
+mod tier_long {
+    use super::*;
 
-    let survey = etcd.membership().survey().unwrap();
-    etcd.members[1].signal(Signal::STOP);
-    let begun = Instant::now();
-    assert!(matches!(etcd.membership().compare(&survey), Agreement::Unknown(_)));
-    assert!(begun.elapsed() < Duration::from_secs(2));
-    assert!(matches!(etcd.compare(), Agreement::Equal));
-    etcd.members[1].signal(Signal::CONT);
-    etcd.await_answers();
+    #[test]
+    fn only_a_member_that_a_majority_contradicts_is_outvoted() {
+        let etcd = Etcd::of_voters(3);
+        etcd.fill();
+        etcd.assert_equal_under_load();
+        etcd.allow_only_the_prefix();
+        assert!(matches!(etcd.compare(), Agreement::Equal));
+        etcd.damage(1, b'1');
+        assert!(matches!(etcd.compare(), Agreement::Outvoted(names) if names == [name(1)]));
 
-    etcd.damage(2, b'2');
-    assert!(matches!(etcd.compare(), Agreement::Split));
+        let survey = etcd.membership().survey().unwrap();
+        etcd.members[1].signal(Signal::STOP);
+        let begun = Instant::now();
+        assert!(matches!(etcd.membership().compare(&survey), Agreement::Unknown(_)));
+        assert!(begun.elapsed() < Duration::from_secs(2));
+        assert!(matches!(etcd.compare(), Agreement::Equal));
+        etcd.members[1].signal(Signal::CONT);
+        etcd.await_answers();
+
+        etcd.damage(2, b'2');
+        assert!(matches!(etcd.compare(), Agreement::Split));
+    }
 }
 
 /// The members of an etcd. Fields are dropped in this order: processes first.

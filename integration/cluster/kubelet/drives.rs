@@ -16,57 +16,61 @@ use crate::csi::sidecars::{Volume, text};
 use crate::kubernetes::controller::SYSTEM;
 use crate::kubernetes::replicas::REPLICAS;
 
-#[test]
-fn drive_is_pulled_and_replaced_under_a_guest() {
-    run_isolated("kubelet::drives::drive_is_pulled_and_replaced_under_a_guest", || {
-        let mut steps = Steps::begin();
-        let fixture = Fixture::start();
-        let replica = ReplicaPod::find(&fixture);
-        let container = replica.ready_container();
-        steps.done("cluster with the driver on four nodes");
-        replica.mount("first", "default/a");
-        let volume = fixture.sidecars().provision(&fixture.claim("disk"));
-        replica.await_copy_on("default/a", &volume);
-        replica.mount("second", "default/b");
-        let mut guest = Guest::connect(&fixture.start_pod("machine", NODE, "disk"));
-        guest.stay();
-        for (offset, part) in (0..).step_by(MIB).zip(golden().chunks(MIB)) {
-            guest.write(offset, part);
-        }
-        steps.done("guest with a copy on a drive that was mounted after the pod's start");
+mod tier_long {
+    use super::*;
 
-        verify_during(&mut guest, golden(), || {
-            fixture.nodes[NODE].host.run(PULL);
-            wait_until("the drive in the status", || {
-                replica.status_of(&volume).to_string().contains("drive default/a")
-            });
-            replica.run("replica status --ready");
-            let list = replica.run("drive list");
-            println!("{list}");
-            assert!(list.contains("FAULTY"));
-            replica.run("drive remove default/a --yes");
-            replica.await_copy_on("default/b", &volume);
-            steps.done("copy of a pulled drive rebuilt beside it");
-
-            fixture.nodes[NODE].host.run(&format!("umount --lazy {DRIVES}/default/a"));
-            wait_until("the end of the pulled drive", || replica.drive("default/a").is_none());
-            replica.mount("new", "default/a");
-            replica.run("drive drain default/b");
+    #[test]
+    fn drive_is_pulled_and_replaced_under_a_guest() {
+        run_isolated(|| {
+            let mut steps = Steps::begin();
+            let fixture = Fixture::start();
+            let replica = ReplicaPod::find(&fixture);
+            let container = replica.ready_container();
+            steps.done("cluster with the driver on four nodes");
+            replica.mount("first", "default/a");
+            let volume = fixture.sidecars().provision(&fixture.claim("disk"));
             replica.await_copy_on("default/a", &volume);
-            replica.run("drive remove default/b");
-            // Neither a pod nor the guest's disk keeps the drive busy.
-            let mut unmount = fixture.nodes[NODE].host.command(&format!("umount {DRIVES}/default/b"));
-            wait_until("an unmounted drive", || unmount.status().expect("running nsenter").success());
-            steps.done("copy drained to a new drive");
+            replica.mount("second", "default/b");
+            let mut guest = Guest::connect(&fixture.start_pod("machine", NODE, "disk"));
+            guest.stay();
+            for (offset, part) in (0..).step_by(MIB).zip(golden().chunks(MIB)) {
+                guest.write(offset, part);
+            }
+            steps.done("guest with a copy on a drive that was mounted after the pod's start");
+
+            verify_during(&mut guest, golden(), || {
+                fixture.nodes[NODE].host.run(PULL);
+                wait_until("the drive in the status", || {
+                    replica.status_of(&volume).to_string().contains("drive default/a")
+                });
+                replica.run("replica status --ready");
+                let list = replica.run("drive list");
+                println!("{list}");
+                assert!(list.contains("FAULTY"));
+                replica.run("drive remove default/a --yes");
+                replica.await_copy_on("default/b", &volume);
+                steps.done("copy of a pulled drive rebuilt beside it");
+
+                fixture.nodes[NODE].host.run(&format!("umount --lazy {DRIVES}/default/a"));
+                wait_until("the end of the pulled drive", || replica.drive("default/a").is_none());
+                replica.mount("new", "default/a");
+                replica.run("drive drain default/b");
+                replica.await_copy_on("default/a", &volume);
+                replica.run("drive remove default/b");
+                // Neither a pod nor the guest's disk keeps the drive busy.
+                let mut unmount = fixture.nodes[NODE].host.command(&format!("umount {DRIVES}/default/b"));
+                wait_until("an unmounted drive", || unmount.status().expect("running nsenter").success());
+                steps.done("copy drained to a new drive");
+            });
+            assert_eq!(replica.ready_container(), container);
+            let sum_on = |node: usize| fixture.nodes[node].host.run("cat /var/lib/sealblk/*-*/data | sha256sum");
+            assert!((0..COPIES).all(|node| sum_on(node) == sum_on(NODE)), "the copies differ");
+            drop(guest);
+            fixture.delete_pod("machine", NODE);
+            replica.recall(&volume);
+            steps.done("former copy recalled on its node");
         });
-        assert_eq!(replica.ready_container(), container);
-        let sum_on = |node: usize| fixture.nodes[node].host.run("cat /var/lib/sealblk/*-*/data | sha256sum");
-        assert!((0..COPIES).all(|node| sum_on(node) == sum_on(NODE)), "the copies differ");
-        drop(guest);
-        fixture.delete_pod("machine", NODE);
-        replica.recall(&volume);
-        steps.done("former copy recalled on its node");
-    });
+    }
 }
 
 /// The pod of the replica on the node [`NODE`].

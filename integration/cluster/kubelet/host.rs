@@ -7,9 +7,10 @@ use std::process::{Command, Stdio};
 use support::cluster::binary;
 use support::host::{PACKAGES, make_debian};
 use support::images::Images;
+use support::paths::this_test;
 
-/// Runs a test, given by its path in this program, in a process whose network ends with it.
-pub fn run_isolated(path: &str, test: fn()) {
+/// Runs the body of the calling test in a process whose network ends with it.
+pub fn run_isolated(test: fn()) {
     if env::var_os(INSIDE).is_some() {
         return test();
     }
@@ -21,7 +22,7 @@ pub fn run_isolated(path: &str, test: fn()) {
     let mut inside = Command::new("setpriv")
         .args(["--pdeathsig", "KILL", "unshare", "--net", "sh", "-ec", NETWORK])
         .arg(env::current_exe().expect("this program"))
-        .args(["--exact", path, "--nocapture"])
+        .args(["--exact", &this_test(), "--nocapture"])
         .env(INSIDE, "1")
         .stdout(Stdio::piped())
         .spawn()

@@ -14,47 +14,51 @@ use super::steps::Steps;
 use crate::kubernetes::commands::{documented, replaced, run_commands};
 use crate::kubernetes::controller::SYSTEM;
 
-#[test]
-fn nodes_are_rebooted_in_turn_and_shut_down_in_each_way() {
-    run_isolated("kubelet::power::nodes_are_rebooted_in_turn_and_shut_down_in_each_way", || {
-        let mut site = Site::start();
-        site.shut_down_all("power-off without a drain", |fixture| {
-            fixture.nodes.iter().for_each(|node| node.host.begin_shutdown());
-        });
-        site.shut_down_all("power-off that reaches the pod's node last", |fixture| {
-            let pod = fixture.cluster.get(&fixture.namespace, POD);
-            let is_home = |node: &&Node| pod["spec"]["nodeName"] == node.name.as_str();
-            fixture.nodes.iter().filter(|node| !is_home(node)).for_each(|node| node.host.begin_shutdown());
-            thread::sleep(Duration::from_secs(25));
-            fixture.nodes.iter().filter(is_home).for_each(|node| node.host.begin_shutdown());
-        });
-        site.shut_down_all("power-off that signals all containers at once", |fixture| {
-            fixture.nodes.iter().for_each(|node| drop(node.host.run(SIGNAL_REPLICA_AT_SHUTDOWN)));
-            fixture.nodes.iter().for_each(|node| node.host.begin_shutdown());
-        });
-        site.shut_down_all("graceful node shutdown", |fixture| {
-            fixture.nodes.iter().for_each(|node| drop(node.host.run(ENABLE_GRACEFUL_SHUTDOWN)));
-            fixture.nodes.iter().for_each(|node| drop(node.host.run(ASK_LOGIND_FOR_A_REBOOT)));
-        });
-        site.shut_down_all("drain of all nodes", |fixture| {
-            fixture.nodes.iter().for_each(|node| drop(node.host.run(DISABLE_GRACEFUL_SHUTDOWN)));
-            run_commands(&fixture.cluster, &documented(PAGE, "## Shut all nodes down"));
-            fixture.nodes.iter().for_each(|node| node.host.begin_shutdown());
-        });
-        (0..COPIES).for_each(|node| site.reboot(node));
-    });
-}
+mod tier_long {
+    use super::*;
 
-#[test]
-fn pod_moves_after_a_blackout_whichever_node_stays_away() {
-    run_isolated("kubelet::power::pod_moves_after_a_blackout_whichever_node_stays_away", || {
-        let mut site = Site::start();
-        let home = site.node_of_pod();
-        // The pod stays where it is in the first two.
-        for away in [1, 2, 0].map(|distance| (home + distance) % COPIES) {
-            site.black_out(away);
-        }
-    });
+    #[test]
+    fn nodes_are_rebooted_in_turn_and_shut_down_in_each_way() {
+        run_isolated(|| {
+            let mut site = Site::start();
+            site.shut_down_all("power-off without a drain", |fixture| {
+                fixture.nodes.iter().for_each(|node| node.host.begin_shutdown());
+            });
+            site.shut_down_all("power-off that reaches the pod's node last", |fixture| {
+                let pod = fixture.cluster.get(&fixture.namespace, POD);
+                let is_home = |node: &&Node| pod["spec"]["nodeName"] == node.name.as_str();
+                fixture.nodes.iter().filter(|node| !is_home(node)).for_each(|node| node.host.begin_shutdown());
+                thread::sleep(Duration::from_secs(25));
+                fixture.nodes.iter().filter(is_home).for_each(|node| node.host.begin_shutdown());
+            });
+            site.shut_down_all("power-off that signals all containers at once", |fixture| {
+                fixture.nodes.iter().for_each(|node| drop(node.host.run(SIGNAL_REPLICA_AT_SHUTDOWN)));
+                fixture.nodes.iter().for_each(|node| node.host.begin_shutdown());
+            });
+            site.shut_down_all("graceful node shutdown", |fixture| {
+                fixture.nodes.iter().for_each(|node| drop(node.host.run(ENABLE_GRACEFUL_SHUTDOWN)));
+                fixture.nodes.iter().for_each(|node| drop(node.host.run(ASK_LOGIND_FOR_A_REBOOT)));
+            });
+            site.shut_down_all("drain of all nodes", |fixture| {
+                fixture.nodes.iter().for_each(|node| drop(node.host.run(DISABLE_GRACEFUL_SHUTDOWN)));
+                run_commands(&fixture.cluster, &documented(PAGE, "## Shut all nodes down"));
+                fixture.nodes.iter().for_each(|node| node.host.begin_shutdown());
+            });
+            (0..COPIES).for_each(|node| site.reboot(node));
+        });
+    }
+
+    #[test]
+    fn pod_moves_after_a_blackout_whichever_node_stays_away() {
+        run_isolated(|| {
+            let mut site = Site::start();
+            let home = site.node_of_pod();
+            // The pod stays where it is in the first two.
+            for away in [1, 2, 0].map(|distance| (home + distance) % COPIES) {
+                site.black_out(away);
+            }
+        });
+    }
 }
 
 /// The cluster with its pod.

@@ -11,27 +11,31 @@ use super::registrar;
 use super::steps::Steps;
 use crate::csi::sidecars::{Volume, of};
 
-#[test]
-fn guest_on_a_claim_moves_and_survives_the_loss_of_its_node() {
-    run_isolated("kubelet::scenarios::guest_on_a_claim_moves_and_survives_the_loss_of_its_node", || {
-        let mut steps = Steps::begin();
-        let mut fixture = Fixture::start();
-        steps.done("cluster with the driver on four nodes");
-        guest_moves_and_restarts(&mut fixture, &mut steps);
-    });
-}
+mod tier_long {
+    use super::*;
 
-/// The databases get a cluster that has had a guest and a power cut.
-#[test]
-fn guest_and_databases_on_claims_survive_the_loss_of_their_nodes() {
-    run_isolated("kubelet::scenarios::guest_and_databases_on_claims_survive_the_loss_of_their_nodes", || {
-        let mut steps = Steps::begin();
-        let mut fixture = Fixture::start();
-        steps.done("cluster with the driver on four nodes");
-        guest_moves_and_restarts(&mut fixture, &mut steps);
-        fixture.namespace = fixture.cluster.namespace("databases");
-        applications::databases_lose_nothing(&mut fixture, &mut steps);
-    });
+    #[test]
+    fn guest_on_a_claim_moves_and_survives_the_loss_of_its_node() {
+        run_isolated(|| {
+            let mut steps = Steps::begin();
+            let mut fixture = Fixture::start();
+            steps.done("cluster with the driver on four nodes");
+            guest_moves_and_restarts(&mut fixture, &mut steps);
+        });
+    }
+
+    /// The databases get a cluster that has had a guest and a power cut.
+    #[test]
+    fn guest_and_databases_on_claims_survive_the_loss_of_their_nodes() {
+        run_isolated(|| {
+            let mut steps = Steps::begin();
+            let mut fixture = Fixture::start();
+            steps.done("cluster with the driver on four nodes");
+            guest_moves_and_restarts(&mut fixture, &mut steps);
+            fixture.namespace = fixture.cluster.namespace("databases");
+            applications::databases_lose_nothing(&mut fixture, &mut steps);
+        });
+    }
 }
 
 /// A guest moves, and loses its node. In the end the fixture's namespace is deleted, and all nodes run.

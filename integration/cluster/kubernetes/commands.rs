@@ -38,47 +38,52 @@ pub fn run_commands(cluster: &Cluster, commands: &str) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// Prevents claims and namespaces that hang for ever after the controller is gone.
-#[test]
-fn namespace_can_be_deleted_after_uninstalling() {
-    let (cluster, _manager) = &start_managed();
-    let mut controller = Controller::start(cluster, &[]);
-    let [namespace, other] = ["removed", "kept"].map(|prefix| controller.namespace(prefix));
-    controller.claim(&namespace, "disk");
-    let secret = secret_name(&controller.claim(&other, "disk"));
-    controller.remove_replica();
-    // Not earlier: its webhook names a Service, which cannot be reached here.
-    cluster.kubectl(&["apply", "-k", DEPLOY]);
-    run_commands(cluster, &documented("kubernetes/install.md", "## 2. Delete the manifests"));
-    cluster.kubectl(&["delete", "namespace", &namespace, "--timeout=180s"]);
-    cluster.kubectl(&["-n", &other, "delete", "pvc", "disk", "--timeout=180s"]);
-    assert!(cluster.get(&other, &format!("secret/{secret}"))["data"]["key"].is_string(), "the key is gone");
-    assert!(!cluster.try_kubectl(&["get", "namespace", SYSTEM]).status.success());
-}
+mod tier_long {
+    use super::*;
 
-/// An immutable Secret has to be made anew before its key can be wrapped again. Its claim exists all the time.
-#[test]
-fn immutable_secret_can_be_made_anew() {
-    let cluster = managed();
-    let controller = Controller::start(cluster, &[]);
-    let namespace = controller.namespace("anew");
-    let secret = secret_name(&controller.claim(&namespace, "disk"));
-    let patch = json!({"immutable": true}).to_string();
-    cluster.kubectl(&["-n", &namespace, "patch", "secret", &secret, "--type=merge", "-p", &patch]);
-    let before = cluster.get(&namespace, &format!("secret/{secret}"));
-    let commands = documented("kubernetes/keys.md", "## Recreate an immutable Secret");
-    let commands = replaced(&commands, "-n vms", &format!("-n {namespace}"));
-    let folder = tempfile::TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let file = folder.path().join("key.json").display().to_string();
-    run_commands(cluster, &replaced(&replaced(&commands, "NAME", &secret), "key.json", &file));
+    /// Prevents claims and namespaces that hang for ever after the controller is gone.
+    #[test]
+    fn namespace_can_be_deleted_after_uninstalling() {
+        let (cluster, _manager) = &start_managed();
+        let mut controller = Controller::start(cluster, &[]);
+        let [namespace, other] = ["removed", "kept"].map(|prefix| controller.namespace(prefix));
+        controller.claim(&namespace, "disk");
+        let secret = secret_name(&controller.claim(&other, "disk"));
+        controller.remove_replica();
+        // Not earlier: its webhook names a Service, which cannot be reached here.
+        cluster.kubectl(&["apply", "-k", DEPLOY]);
+        run_commands(cluster, &documented("kubernetes/install.md", "## 2. Delete the manifests"));
+        cluster.kubectl(&["delete", "namespace", &namespace, "--timeout=180s"]);
+        cluster.kubectl(&["-n", &other, "delete", "pvc", "disk", "--timeout=180s"]);
+        assert!(cluster.get(&other, &format!("secret/{secret}"))["data"]["key"].is_string(), "the key is gone");
+        assert!(!cluster.try_kubectl(&["get", "namespace", SYSTEM]).status.success());
+    }
 
-    let after = cluster.get(&namespace, &format!("secret/{secret}"));
-    assert_eq!((&after["data"], after["immutable"].is_null()), (&before["data"], true));
-    assert_ne!(after["metadata"]["uid"], before["metadata"]["uid"]);
-    // The copy of the first Secret went with it.
-    wait_until("the new copy", || {
-        let copy = cluster.try_kubectl(&["-n", &namespace, "get", "secret", &format!("{secret}-text"), "-o", "json"]);
-        String::from_utf8_lossy(&copy.stdout).contains(after["metadata"]["uid"].as_str().expect("a UID"))
-    });
-    await_key(cluster, &namespace, "disk");
+    /// An immutable Secret has to be made anew before its key can be wrapped again. Its claim exists all the time.
+    #[test]
+    fn immutable_secret_can_be_made_anew() {
+        let cluster = managed();
+        let controller = Controller::start(cluster, &[]);
+        let namespace = controller.namespace("anew");
+        let secret = secret_name(&controller.claim(&namespace, "disk"));
+        let patch = json!({"immutable": true}).to_string();
+        cluster.kubectl(&["-n", &namespace, "patch", "secret", &secret, "--type=merge", "-p", &patch]);
+        let before = cluster.get(&namespace, &format!("secret/{secret}"));
+        let commands = documented("kubernetes/keys.md", "## Recreate an immutable Secret");
+        let commands = replaced(&commands, "-n vms", &format!("-n {namespace}"));
+        let folder = tempfile::TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+        let file = folder.path().join("key.json").display().to_string();
+        run_commands(cluster, &replaced(&replaced(&commands, "NAME", &secret), "key.json", &file));
+
+        let after = cluster.get(&namespace, &format!("secret/{secret}"));
+        assert_eq!((&after["data"], after["immutable"].is_null()), (&before["data"], true));
+        assert_ne!(after["metadata"]["uid"], before["metadata"]["uid"]);
+        // The copy of the first Secret went with it.
+        wait_until("the new copy", || {
+            let copy =
+                cluster.try_kubectl(&["-n", &namespace, "get", "secret", &format!("{secret}-text"), "-o", "json"]);
+            String::from_utf8_lossy(&copy.stdout).contains(after["metadata"]["uid"].as_str().expect("a UID"))
+        });
+        await_key(cluster, &namespace, "disk");
+    }
 }

@@ -151,45 +151,52 @@ fn helm_chart_installs_the_manifests_and_its_removal_keeps_volumes() {
     assert_values_reach_their_pods(&cluster);
 }
 
-#[test]
-fn documented_helm_upgrades_bring_the_new_image_to_every_chart_up_to_the_last_release() {
-    for commit in ["8732e75", "de26e3ea", releases::COMMIT] {
-        let cluster = Cluster::start(&[]);
-        let helm = Helm::new(&cluster);
-        let released = helm.released(commit, "registry.example/sealblk");
-        let new_image = format!("registry.example/sealblk:{}", env!("CARGO_PKG_VERSION"));
-        let images = |kinds: &str| {
-            let objects = cluster.kubectl(&["get", kinds, "-A", "-o", "jsonpath={..image}"]);
-            objects.split(' ').filter(|image| image.contains("sealblk")).map(str::to_owned).collect::<BTreeSet<_>>()
-        };
-        helm.run(&["install", "sealblk", &released.chart]);
-        cluster.kubectl(&["apply", "-k", &format!("{}/backup", released.deploy)]);
+mod tier_long {
+    use super::*;
 
-        let without_operator = "monitoring.podMonitor=false,monitoring.prometheusRule=false";
-        helm.run_documented(
-            &documented("kubernetes/monitoring.md", "## Collect metrics"),
-            &["--set", without_operator],
-        );
-        assert_eq!(images("daemonsets"), BTreeSet::from([new_image.clone()]), "{commit}");
-        helm.run(&["rollback", "sealblk"]);
-        helm.run_documented(&documented("upgrade.md", "### With Helm"), &["--set", "backup.enabled=true,image=null"]);
-        assert_eq!(images("daemonsets,deployments,cronjobs").len(), 1, "{commit}");
+    #[test]
+    fn documented_helm_upgrades_bring_the_new_image_to_every_chart_up_to_the_last_release() {
+        for commit in ["8732e75", "de26e3ea", releases::COMMIT] {
+            let cluster = Cluster::start(&[]);
+            let helm = Helm::new(&cluster);
+            let released = helm.released(commit, "registry.example/sealblk");
+            let new_image = format!("registry.example/sealblk:{}", env!("CARGO_PKG_VERSION"));
+            let images = |kinds: &str| {
+                let objects = cluster.kubectl(&["get", kinds, "-A", "-o", "jsonpath={..image}"]);
+                objects.split(' ').filter(|image| image.contains("sealblk")).map(str::to_owned).collect::<BTreeSet<_>>()
+            };
+            helm.run(&["install", "sealblk", &released.chart]);
+            cluster.kubectl(&["apply", "-k", &format!("{}/backup", released.deploy)]);
 
-        // A tag of the user's own says nothing about the release.
-        helm.run(&["uninstall", "sealblk"]);
-        helm.run(&[
-            "install",
-            "sealblk",
-            &released.chart,
-            "--take-ownership",
-            "--force-conflicts",
-            "--set",
-            "image=own:a",
-        ]);
-        let upgrade = ["upgrade", "sealblk", &helm.chart, "--reuse-values"];
-        assert!(fail(&mut helm.command(&upgrade)).contains("is that of the earlier release"));
-        helm.run(&[&upgrade[..], &["--set", "image=own:b"]].concat());
-        helm.run(&upgrade);
+            let without_operator = "monitoring.podMonitor=false,monitoring.prometheusRule=false";
+            helm.run_documented(
+                &documented("kubernetes/monitoring.md", "## Collect metrics"),
+                &["--set", without_operator],
+            );
+            assert_eq!(images("daemonsets"), BTreeSet::from([new_image.clone()]), "{commit}");
+            helm.run(&["rollback", "sealblk"]);
+            helm.run_documented(
+                &documented("upgrade.md", "### With Helm"),
+                &["--set", "backup.enabled=true,image=null"],
+            );
+            assert_eq!(images("daemonsets,deployments,cronjobs").len(), 1, "{commit}");
+
+            // A tag of the user's own says nothing about the release.
+            helm.run(&["uninstall", "sealblk"]);
+            helm.run(&[
+                "install",
+                "sealblk",
+                &released.chart,
+                "--take-ownership",
+                "--force-conflicts",
+                "--set",
+                "image=own:a",
+            ]);
+            let upgrade = ["upgrade", "sealblk", &helm.chart, "--reuse-values"];
+            assert!(fail(&mut helm.command(&upgrade)).contains("is that of the earlier release"));
+            helm.run(&[&upgrade[..], &["--set", "image=own:b"]].concat());
+            helm.run(&upgrade);
+        }
     }
 }
 

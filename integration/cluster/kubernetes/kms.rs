@@ -37,11 +37,6 @@ impl KmsVersion {
 }
 
 #[test]
-fn kms_v1_encrypts_secrets_in_etcd() {
-    assert_secrets_are_encrypted(KmsVersion::V1);
-}
-
-#[test]
 fn kms_v2_encrypts_secrets_in_etcd() {
     assert_secrets_are_encrypted(KmsVersion::V2);
 }
@@ -131,6 +126,15 @@ fn secrets_in_etcd_are_plaintext_without_kms() {
     let secret = secret_name(&controller.claim(&namespace, "disk"));
     let key = bytes(&cluster.get(&namespace, &format!("secret/{secret}")), "key");
     assert!(Traces::of(&[&key]).count(&everything_in(&cluster.etcd_folder())) > 0);
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn kms_v1_encrypts_secrets_in_etcd() {
+        assert_secrets_are_encrypted(KmsVersion::V1);
+    }
 }
 
 fn cluster_with(plugin: &KmsPlugin, version: KmsVersion, folder: &Path) -> Cluster {

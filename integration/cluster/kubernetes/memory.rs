@@ -25,16 +25,6 @@ use tempfile::TempDir;
 use super::proxy::{Gate, Proxy};
 use super::tenant::{Form, Tenant, altered, assert_success};
 
-#[test]
-fn clear_key_stays_in_protected_memory() {
-    key_is_in_one_place(Form::Clear);
-}
-
-#[test]
-fn wrapped_key_and_namespace_key_leave_no_trace_in_memory() {
-    key_is_in_one_place(Form::Wrapped);
-}
-
 fn key_is_in_one_place(form: Form) {
     let tenant = Tenant::new(Cluster::shared(), "memory", form);
     let source = tenant.source();
@@ -104,6 +94,20 @@ fn memory_search_finds_unprotected_key() {
         assert!(!traces.in_process(holder.pid()).is_empty());
         assert!(traces.count_in_file(&debugger.core()) > 0);
         debugger.let_go();
+    }
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn clear_key_stays_in_protected_memory() {
+        key_is_in_one_place(Form::Clear);
+    }
+
+    #[test]
+    fn wrapped_key_and_namespace_key_leave_no_trace_in_memory() {
+        key_is_in_one_place(Form::Wrapped);
     }
 }
 

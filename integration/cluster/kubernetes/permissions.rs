@@ -115,49 +115,6 @@ fn backup_job_and_tools_have_no_right_on_pods_and_no_way_to_another_account() {
     }
 }
 
-#[test]
-fn chart_keeps_keys_and_metrics_to_the_namespaces_in_its_values() {
-    let cluster = Cluster::start(&[]);
-    let helm = Helm::new(&cluster);
-    let inside = cluster.namespace("inside");
-    helm.run(&["install", "sealblk", &helm.chart, "--set", "backup.enabled=true"]);
-    assert!(!cluster.exists(REPLICAS, "networkpolicy/sealblk-metrics"));
-    let names = [CONTROLLER_ACCOUNT, "sealblk-csi", "sealblk-tools", "sealblk-backup"];
-    let accounts = names.map(|name| Account { cluster: &cluster, kubeconfig: cluster.kubeconfig(SYSTEM, name) });
-    let elsewhere = ["-n", "kube-system", "auth", "can-i", "get", "secrets"];
-    accounts.iter().for_each(|account| account.is_allowed(&elsewhere));
-
-    let values = format!("keyNamespaces={{{inside}}},monitoring.scraperNamespaces={{one,two}}");
-    helm.run(&["upgrade", "sealblk", &helm.chart, "--reuse-values", "--set", &values]);
-    for account in &accounts {
-        account.is_no_longer_allowed(&elsewhere);
-        assert!(account.may("get secrets", &inside) && account.may("get secrets", SYSTEM));
-    }
-    let _manager = cluster.start_controller_manager();
-    let values = format!("keyNamespaces={{{inside},deleted}}");
-    cluster.kubectl(&["create", "namespace", "deleted"]);
-    helm.run(&["upgrade", "sealblk", &helm.chart, "--reuse-values", "--set", &values]);
-    // No controller runs here that would answer the webhook.
-    cluster.kubectl(&["-n", "deleted", "delete", "rolebinding", KEYS]);
-    cluster.kubectl(&["delete", "namespace", "deleted"]);
-    let said = helm.run(&["upgrade", "sealblk", &helm.chart, "--reuse-values"]);
-    assert!(said.contains("the namespace deleted of keyNamespaces does not exist"), "{said}");
-    for (namespace, workload) in [
-        (REPLICAS, "daemonset/sealblk-exporter"),
-        (REPLICAS, "daemonset/sealblk-storage-exporter"),
-        (SYSTEM, "deployment/sealblk-csi"),
-    ] {
-        let policy = &cluster.get(namespace, "networkpolicy/sealblk-metrics")["spec"];
-        let labels = &cluster.get(namespace, workload)["spec"]["template"]["metadata"]["labels"];
-        let selected = policy["podSelector"]["matchLabels"].as_object().expect("labels");
-        assert!(selected.iter().all(|(label, value)| labels[label] == *value), "{workload}");
-        let ports = cluster.kubectl(&["-n", namespace, "get", workload, "-o", "jsonpath={..ports[*].name}"]);
-        let rule = &policy["ingress"][0];
-        assert_eq!(rule["ports"][0]["port"], ports);
-        assert_eq!(rule["from"][0]["namespaceSelector"]["matchExpressions"][0]["values"], json!(["one", "two"]));
-    }
-}
-
 /// The kubelet hands a node its keys. The nodes' own account reads none, except where an administrator has bound the
 /// documented role.
 #[test]
@@ -248,6 +205,53 @@ fn replica_role_has_no_permissions() {
     });
     account.creation_is_forbidden(&pod.to_string());
     account.is_forbidden(&["-n", REPLICAS, "get", "secret", "sealblk-ca"]);
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn chart_keeps_keys_and_metrics_to_the_namespaces_in_its_values() {
+        let cluster = Cluster::start(&[]);
+        let helm = Helm::new(&cluster);
+        let inside = cluster.namespace("inside");
+        helm.run(&["install", "sealblk", &helm.chart, "--set", "backup.enabled=true"]);
+        assert!(!cluster.exists(REPLICAS, "networkpolicy/sealblk-metrics"));
+        let names = [CONTROLLER_ACCOUNT, "sealblk-csi", "sealblk-tools", "sealblk-backup"];
+        let accounts = names.map(|name| Account { cluster: &cluster, kubeconfig: cluster.kubeconfig(SYSTEM, name) });
+        let elsewhere = ["-n", "kube-system", "auth", "can-i", "get", "secrets"];
+        accounts.iter().for_each(|account| account.is_allowed(&elsewhere));
+
+        let values = format!("keyNamespaces={{{inside}}},monitoring.scraperNamespaces={{one,two}}");
+        helm.run(&["upgrade", "sealblk", &helm.chart, "--reuse-values", "--set", &values]);
+        for account in &accounts {
+            account.is_no_longer_allowed(&elsewhere);
+            assert!(account.may("get secrets", &inside) && account.may("get secrets", SYSTEM));
+        }
+        let _manager = cluster.start_controller_manager();
+        let values = format!("keyNamespaces={{{inside},deleted}}");
+        cluster.kubectl(&["create", "namespace", "deleted"]);
+        helm.run(&["upgrade", "sealblk", &helm.chart, "--reuse-values", "--set", &values]);
+        // No controller runs here that would answer the webhook.
+        cluster.kubectl(&["-n", "deleted", "delete", "rolebinding", KEYS]);
+        cluster.kubectl(&["delete", "namespace", "deleted"]);
+        let said = helm.run(&["upgrade", "sealblk", &helm.chart, "--reuse-values"]);
+        assert!(said.contains("the namespace deleted of keyNamespaces does not exist"), "{said}");
+        for (namespace, workload) in [
+            (REPLICAS, "daemonset/sealblk-exporter"),
+            (REPLICAS, "daemonset/sealblk-storage-exporter"),
+            (SYSTEM, "deployment/sealblk-csi"),
+        ] {
+            let policy = &cluster.get(namespace, "networkpolicy/sealblk-metrics")["spec"];
+            let labels = &cluster.get(namespace, workload)["spec"]["template"]["metadata"]["labels"];
+            let selected = policy["podSelector"]["matchLabels"].as_object().expect("labels");
+            assert!(selected.iter().all(|(label, value)| labels[label] == *value), "{workload}");
+            let ports = cluster.kubectl(&["-n", namespace, "get", workload, "-o", "jsonpath={..ports[*].name}"]);
+            let rule = &policy["ingress"][0];
+            assert_eq!(rule["ports"][0]["port"], ports);
+            assert_eq!(rule["from"][0]["namespaceSelector"]["matchExpressions"][0]["values"], json!(["one", "two"]));
+        }
+    }
 }
 
 impl Account<'_> {

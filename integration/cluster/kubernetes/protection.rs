@@ -9,7 +9,8 @@ use support::cluster::{Cluster, Program};
 use support::wait_until;
 
 use super::admission::{keys, secret_name};
-use super::controller::{Controller, SYSTEM, await_deletion_noticed, await_key, encrypted};
+use super::controller::{self, Controller, SYSTEM, await_deletion_noticed, await_key, encrypted};
+use super::https::Pair;
 use super::tenant::assert_success;
 
 /// A cluster with a controller manager, for tests whose controller always runs.
@@ -223,29 +224,35 @@ fn refused_claim_leaves_nothing() {
     assert_eq!(keys(cluster, &namespace).len(), 0);
 }
 
-/// The controller may be anywhere in its work when the claims, the Secrets and the right to create new ones go.
-#[test]
-fn namespace_can_be_deleted_at_any_moment() {
-    let cluster = managed();
-    let pair = super::https::Pair::make(Duration::from_secs(3600));
-    let controller = Controller::start_with(cluster, 2, pair.into(), &[]);
-    let namespaces: Vec<String> = (0..12).map(|_| controller.namespace("leaving")).collect();
-    std::thread::scope(|scope| {
-        for (number, namespace) in namespaces.iter().enumerate() {
-            let controller = &controller;
-            scope.spawn(move || {
-                let claims = (0..5)
-                    .map(|claim| super::controller::claim(namespace, &format!("disk-{claim}"), &encrypted(), Some("")));
-                let list = json!({"apiVersion": "v1", "kind": "List", "items": claims.collect::<Vec<_>>()});
-                let manifest = list.to_string();
-                scope.spawn(move || controller.cluster.try_with_manifest("create", &manifest));
-                std::thread::sleep(Duration::from_millis(100 * number as u64));
-                controller.cluster.kubectl(&["delete", "namespace", namespace, "--wait=false"]);
+mod tier_long {
+    use super::*;
+
+    /// The controller may be anywhere in its work when the claims, the Secrets and the right to create new ones go.
+    #[test]
+    fn namespace_can_be_deleted_at_any_moment() {
+        let cluster = managed();
+        let pair = Pair::make(Duration::from_secs(3600));
+        let controller = Controller::start_with(cluster, 2, pair.into(), &[]);
+        let namespaces: Vec<String> = (0..12).map(|_| controller.namespace("leaving")).collect();
+        std::thread::scope(|scope| {
+            for (number, namespace) in namespaces.iter().enumerate() {
+                let controller = &controller;
+                scope.spawn(move || {
+                    let claims = (0..5)
+                        .map(|claim| controller::claim(namespace, &format!("disk-{claim}"), &encrypted(), Some("")));
+                    let list = json!({"apiVersion": "v1", "kind": "List", "items": claims.collect::<Vec<_>>()});
+                    let manifest = list.to_string();
+                    scope.spawn(move || controller.cluster.try_with_manifest("create", &manifest));
+                    std::thread::sleep(Duration::from_millis(100 * number as u64));
+                    controller.cluster.kubectl(&["delete", "namespace", namespace, "--wait=false"]);
+                });
+            }
+        });
+        for namespace in &namespaces {
+            wait_until("the namespace's end", || {
+                !cluster.try_kubectl(&["get", "namespace", namespace]).status.success()
             });
         }
-    });
-    for namespace in &namespaces {
-        wait_until("the namespace's end", || !cluster.try_kubectl(&["get", "namespace", namespace]).status.success());
     }
 }
 

@@ -145,32 +145,36 @@ fn replica_runs_as_in_daemon_set() {
     assert!(!node.probe("livenessProbe").status.success());
 }
 
-#[test]
-fn probes_pass_beside_a_drive_that_hangs_or_is_gone() {
-    apply();
-    let node = Node::new(&Cluster::shared().get(REPLICAS, "daemonset/sealblk-replica"));
-    node.certify(NODE);
-    let drive = Mount::ext4(LoopDevice::attach(node.folder.path(), 256 << 20, 512), node.folder.path());
-    let place = node.mounts[0].path().join("_drives/default/a");
-    fs::create_dir_all(&place).unwrap();
-    let mounted = BindMount::mount(&drive.path, &place);
-    let mut replica = node.start();
-    let mut probe_when = |is_faulty: bool| {
-        wait_until("the drive's state", || {
-            let Ok(Some(status)) = admin::client::replica_status(node.mounts[0].path()) else { return false };
-            status.drives.iter().any(|drive| !drive.id.is_root() && drive.fault.is_some() == is_faulty)
-        });
-        for probe in ["livenessProbe", "readinessProbe"] {
-            node.await_probe(probe, &mut replica);
-        }
-    };
-    probe_when(false);
-    let frozen = Frozen::freeze(&drive.path);
-    probe_when(true);
-    drop(frozen);
-    probe_when(false);
-    drop(mounted);
-    probe_when(true);
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn probes_pass_beside_a_drive_that_hangs_or_is_gone() {
+        apply();
+        let node = Node::new(&Cluster::shared().get(REPLICAS, "daemonset/sealblk-replica"));
+        node.certify(NODE);
+        let drive = Mount::ext4(LoopDevice::attach(node.folder.path(), 256 << 20, 512), node.folder.path());
+        let place = node.mounts[0].path().join("_drives/default/a");
+        fs::create_dir_all(&place).unwrap();
+        let mounted = BindMount::mount(&drive.path, &place);
+        let mut replica = node.start();
+        let mut probe_when = |is_faulty: bool| {
+            wait_until("the drive's state", || {
+                let Ok(Some(status)) = admin::client::replica_status(node.mounts[0].path()) else { return false };
+                status.drives.iter().any(|drive| !drive.id.is_root() && drive.fault.is_some() == is_faulty)
+            });
+            for probe in ["livenessProbe", "readinessProbe"] {
+                node.await_probe(probe, &mut replica);
+            }
+        };
+        probe_when(false);
+        let frozen = Frozen::freeze(&drive.path);
+        probe_when(true);
+        drop(frozen);
+        probe_when(false);
+        drop(mounted);
+        probe_when(true);
+    }
 }
 
 /// Applies `deploy/replicas` in the shared test cluster.

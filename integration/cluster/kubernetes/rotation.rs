@@ -21,45 +21,6 @@ use super::proxy::{Gate, Proxy};
 use super::tenant::{NAMESPACE_KEY, altered, assert_success, bytes, run, stderr};
 
 #[test]
-fn rotation_interrupted_at_any_request_resumes() {
-    let cluster = Cluster::shared();
-    let tenant = Volumes::new(cluster, "rotation");
-    let mut stops = 0;
-    for allowed in 1.. {
-        assert!(allowed < 100, "the rotation does not come to an end");
-        let before = tenant.secrets();
-        let gate = Arc::new(Gate::default());
-        let seen = Arc::new(AtomicUsize::new(0));
-        let (held, counter) = (gate.clone(), seen.clone());
-        // A request is at least one piece, so there is a stop after every request.
-        let proxy = Proxy::start(cluster.port(), move || {
-            if counter.fetch_add(1, Ordering::SeqCst) >= allowed {
-                held.pass();
-            }
-        });
-        let admin = cluster.admin_kubeconfig();
-        let kubeconfig = altered(&admin, &format!("through-{allowed}"), &cluster.url(), &proxy.url());
-        let mut rotation = spawn(&["key", "rotate-namespace", &tenant.namespace], kubeconfig);
-        let finished = ends_before(&mut rotation, || seen.load(Ordering::SeqCst) > allowed);
-        rotation.kill().expect("killing the rotation");
-        let output = rotation.wait_with_output().expect("the rotation's end");
-        gate.open();
-        tenant.assert_attachable();
-        if finished {
-            assert_success(&output);
-            assert_replaced(&before, &tenant.secrets());
-            break;
-        }
-        stops += 1;
-        assert_success(&sealblk(cluster, &["key", "rotate-namespace", &tenant.namespace]));
-        assert_replaced(&before, &tenant.secrets());
-        tenant.assert_attachable();
-    }
-    // The namespace's key and the volume keys are read and written, and looked at once more.
-    assert!(stops >= 4 + tenant.volumes.len(), "only {stops} stops");
-}
-
-#[test]
 fn concurrent_rotations_converge_under_attaches() {
     let cluster = Cluster::shared();
     let tenant = Volumes::new(cluster, "rotations");
@@ -176,41 +137,86 @@ fn rotation_skips_immutable_secret() {
     tenant.assert_attachable();
 }
 
-/// More volume keys than one list request returns, among other Secrets: some are so large that a page holds fewer, and
-/// one has a field of a volume key.
-#[test]
-fn rotation_of_many_volumes() {
-    const COUNT: usize = 520;
-    let cluster = Cluster::shared();
-    let tenant = Volumes::new(cluster, "many");
-    let data = get(cluster, &tenant.namespace, &tenant.volumes[1].0)["data"].clone();
-    let next = AtomicUsize::new(0);
-    thread::scope(|scope| {
-        for _ in 0..8 {
-            scope.spawn(|| {
-                while let number @ 0..COUNT = next.fetch_add(1, Ordering::Relaxed) {
-                    let metadata = json!({"name": format!("copy-{number}"), "namespace": tenant.namespace});
-                    cluster.create(&json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}));
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn rotation_interrupted_at_any_request_resumes() {
+        let cluster = Cluster::shared();
+        let tenant = Volumes::new(cluster, "rotation");
+        let mut stops = 0;
+        for allowed in 1.. {
+            assert!(allowed < 100, "the rotation does not come to an end");
+            let before = tenant.secrets();
+            let gate = Arc::new(Gate::default());
+            let seen = Arc::new(AtomicUsize::new(0));
+            let (held, counter) = (gate.clone(), seen.clone());
+            // A request is at least one piece, so there is a stop after every request.
+            let proxy = Proxy::start(cluster.port(), move || {
+                if counter.fetch_add(1, Ordering::SeqCst) >= allowed {
+                    held.pass();
                 }
             });
+            let admin = cluster.admin_kubeconfig();
+            let kubeconfig = altered(&admin, &format!("through-{allowed}"), &cluster.url(), &proxy.url());
+            let mut rotation = spawn(&["key", "rotate-namespace", &tenant.namespace], kubeconfig);
+            let finished = ends_before(&mut rotation, || seen.load(Ordering::SeqCst) > allowed);
+            rotation.kill().expect("killing the rotation");
+            let output = rotation.wait_with_output().expect("the rotation's end");
+            gate.open();
+            tenant.assert_attachable();
+            if finished {
+                assert_success(&output);
+                assert_replaced(&before, &tenant.secrets());
+                break;
+            }
+            stops += 1;
+            assert_success(&sealblk(cluster, &["key", "rotate-namespace", &tenant.namespace]));
+            assert_replaced(&before, &tenant.secrets());
+            tenant.assert_attachable();
         }
-    });
-    let large = json!({"release": STANDARD.encode(vec![b'x'; 900 << 10])});
-    let others = (0..5).map(|number| (format!("copy-99-{number}"), large.clone()));
-    for (name, data) in others.chain([("copy-hmac-token".to_owned(), json!({"hmac": STANDARD.encode("a token")}))]) {
-        let metadata = json!({"name": name, "namespace": tenant.namespace});
-        cluster.create(&json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}));
+        // The namespace's key and the volume keys are read and written, and looked at once more.
+        assert!(stops >= 4 + tenant.volumes.len(), "only {stops} stops");
     }
-    let all = COUNT + tenant.volumes.len();
-    let output = sealblk(cluster, &["key", "rotate-namespace", &tenant.namespace]);
-    assert_success(&output);
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(text.contains(&format!("{all} volume keys wrapped under the new key\n")), "{text}");
-    let output = sealblk(cluster, &["key", "verify", &tenant.namespace]);
-    assert_success(&output);
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(text.contains(&format!("{all} volume keys, 0 of them ")), "{text}");
-    tenant.assert_attachable();
+
+    /// More volume keys than one list request returns, among other Secrets: some are so large that a page holds fewer,
+    /// and one has a field of a volume key.
+    #[test]
+    fn rotation_of_many_volumes() {
+        const COUNT: usize = 520;
+        let cluster = Cluster::shared();
+        let tenant = Volumes::new(cluster, "many");
+        let data = get(cluster, &tenant.namespace, &tenant.volumes[1].0)["data"].clone();
+        let next = AtomicUsize::new(0);
+        thread::scope(|scope| {
+            for _ in 0..8 {
+                scope.spawn(|| {
+                    while let number @ 0..COUNT = next.fetch_add(1, Ordering::Relaxed) {
+                        let metadata = json!({"name": format!("copy-{number}"), "namespace": tenant.namespace});
+                        cluster
+                            .create(&json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}));
+                    }
+                });
+            }
+        });
+        let large = json!({"release": STANDARD.encode(vec![b'x'; 900 << 10])});
+        let others = (0..5).map(|number| (format!("copy-99-{number}"), large.clone()));
+        for (name, data) in others.chain([("copy-hmac-token".to_owned(), json!({"hmac": STANDARD.encode("a token")}))])
+        {
+            let metadata = json!({"name": name, "namespace": tenant.namespace});
+            cluster.create(&json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}));
+        }
+        let all = COUNT + tenant.volumes.len();
+        let output = sealblk(cluster, &["key", "rotate-namespace", &tenant.namespace]);
+        assert_success(&output);
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(text.contains(&format!("{all} volume keys wrapped under the new key\n")), "{text}");
+        let output = sealblk(cluster, &["key", "verify", &tenant.namespace]);
+        assert_success(&output);
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(text.contains(&format!("{all} volume keys, 0 of them ")), "{text}");
+        tenant.assert_attachable();
+    }
 }
 
 /// Volumes with keys in one namespace. The first key exists in the clear too, the others only wrapped.

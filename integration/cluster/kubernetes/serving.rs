@@ -50,39 +50,6 @@ fn webhook_rejects_malformed_reviews() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Clients that open connections and send nothing must not lock API servers out, even if they are many and have the API
-/// server's own address.
-#[test]
-fn idle_clients_do_not_block_webhook() {
-    let controller = Controller::start(Cluster::shared(), &[]);
-    let port = controller.replicas()[0].port;
-    let namespace = controller.namespace("silent");
-    let plain: Vec<_> = (0..100).map(|_| TcpStream::connect(("127.0.0.1", port)).expect("a connection")).collect();
-    let mut half: Vec<_> = (0..40).map(|_| https::connect(port, None).expect("a handshake")).collect();
-    for stream in &mut half {
-        let head = "POST /validate HTTP/1.1\r\nHost: h\r\nContent-Type: application/json\r\nContent-Length: 9\r\n\r\n{";
-        stream.write_all(head.as_bytes()).expect("writing");
-    }
-    // The controller ends those that have begun a review within seconds, long before their own time limit.
-    for stream in &mut half {
-        let mut answer = String::new();
-        let timed_out = |error: io::Error| matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut);
-        assert!(!stream.read_to_string(&mut answer).is_err_and(timed_out), "the controller holds the connection");
-        let is_late = ["408", "504"].iter().any(|status| answer.starts_with(&format!("HTTP/1.1 {status}")));
-        assert!(is_late || answer.is_empty(), "{answer}");
-    }
-    let output = controller.try_claim(&namespace, "disk", &encrypted(), Some(""));
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    drop(plain);
-
-    let idle: Vec<_> = (0..256).map(|_| https::connect(port, None).expect("a handshake")).collect();
-    for number in 0..5 {
-        let output = controller.try_claim(&namespace, &format!("disk-{number}"), &encrypted(), Some(""));
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    }
-    drop(idle);
-}
-
 /// As when a new version of the controller is rolled out.
 #[test]
 fn rolling_update_of_controller_denies_no_claim() {
@@ -113,4 +80,42 @@ fn webhook_without_endpoints_blocks_only_labelled_claims() {
     controller.add_replica();
     let output = controller.try_claim(&namespace, "disk", &encrypted(), Some(""));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+mod tier_long {
+    use super::*;
+
+    /// Clients that open connections and send nothing must not lock API servers out, even if they are many and have the
+    /// API server's own address.
+    #[test]
+    fn idle_clients_do_not_block_webhook() {
+        let controller = Controller::start(Cluster::shared(), &[]);
+        let port = controller.replicas()[0].port;
+        let namespace = controller.namespace("silent");
+        let plain: Vec<_> = (0..100).map(|_| TcpStream::connect(("127.0.0.1", port)).expect("a connection")).collect();
+        let mut half: Vec<_> = (0..40).map(|_| https::connect(port, None).expect("a handshake")).collect();
+        for stream in &mut half {
+            let head =
+                "POST /validate HTTP/1.1\r\nHost: h\r\nContent-Type: application/json\r\nContent-Length: 9\r\n\r\n{";
+            stream.write_all(head.as_bytes()).expect("writing");
+        }
+        // The controller ends those that have begun a review within seconds, long before their own time limit.
+        for stream in &mut half {
+            let mut answer = String::new();
+            let timed_out = |error: io::Error| matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut);
+            assert!(!stream.read_to_string(&mut answer).is_err_and(timed_out), "the controller holds the connection");
+            let is_late = ["408", "504"].iter().any(|status| answer.starts_with(&format!("HTTP/1.1 {status}")));
+            assert!(is_late || answer.is_empty(), "{answer}");
+        }
+        let output = controller.try_claim(&namespace, "disk", &encrypted(), Some(""));
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        drop(plain);
+
+        let idle: Vec<_> = (0..256).map(|_| https::connect(port, None).expect("a handshake")).collect();
+        for number in 0..5 {
+            let output = controller.try_claim(&namespace, &format!("disk-{number}"), &encrypted(), Some(""));
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        }
+        drop(idle);
+    }
 }

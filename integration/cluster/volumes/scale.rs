@@ -17,53 +17,57 @@ use view_store::{KubernetesViews, Swap, ViewStore};
 
 use super::fixture::{DEPLOY, Fixture};
 
-/// A real attach: it reads the object and the key, and changes the view.
-#[test]
-fn attach_takes_few_api_requests() {
-    let mut fixture = Fixture::start_alone().with_volume();
-    let before = fixture.asked();
-    let writer = fixture.serve(0);
-    fixture.await_column("IN-SYNC", "3/3");
-    let asked = fixture.requests().split_off(before);
-    println!("an attach: {} requests: {asked:#?}", asked.len());
-    let gets_secret = |request: &&String| request.contains("/secrets/");
-    assert_eq!(asked.iter().filter(gets_secret).count(), 1, "{asked:#?}");
-    assert!(asked.len() <= ATTACH_REQUESTS + 1, "{asked:#?}");
-    writer.process.terminate();
-}
+mod tier_long {
+    use super::*;
 
-#[test]
-fn many_volumes_take_few_api_requests() {
-    let count = std::env::var("SCALE_VOLUMES").map_or(VOLUMES, |text| text.parse().expect("how many volumes"));
-    let cluster = Cluster::start(&[]);
-    cluster.kubectl(&["apply", "-k", DEPLOY]);
-    cluster.kubectl(&["wait", "--for=condition=Established", "--timeout=180s", "crd/volumes.sealblk.io"]);
-    let namespace = cluster.namespace("vms");
-    let admin = Access { kubeconfig: Some(cluster.admin_kubeconfig()), context: None };
-    let nodes = Access { kubeconfig: Some(cluster.kubeconfig("sealblk-system", "sealblk-node")), context: None };
-    let volumes: Vec<Volume> = (0..count).map(|index| Volume::new(&namespace, index)).collect();
-    on_their_nodes(&volumes, |volume| volume.make(&admin));
+    /// A real attach: it reads the object and the key, and changes the view.
+    #[test]
+    fn attach_takes_few_api_requests() {
+        let mut fixture = Fixture::start_alone().with_volume();
+        let before = fixture.asked();
+        let writer = fixture.serve(0);
+        fixture.await_column("IN-SYNC", "3/3");
+        let asked = fixture.requests().split_off(before);
+        println!("an attach: {} requests: {asked:#?}", asked.len());
+        let gets_secret = |request: &&String| request.contains("/secrets/");
+        assert_eq!(asked.iter().filter(gets_secret).count(), 1, "{asked:#?}");
+        assert!(asked.len() <= ATTACH_REQUESTS + 1, "{asked:#?}");
+        writer.process.terminate();
+    }
 
-    let (before, began) = (asked(&cluster), Instant::now());
-    let times = on_their_nodes(&volumes, |volume| volume.attach(&nodes));
-    tell("attach, all volumes at once", &times, began.elapsed(), asked(&cluster) - before);
-    assert_eq!(asked(&cluster) - before, count * ATTACH_REQUESTS);
+    #[test]
+    fn many_volumes_take_few_api_requests() {
+        let count = std::env::var("SCALE_VOLUMES").map_or(VOLUMES, |text| text.parse().expect("how many volumes"));
+        let cluster = Cluster::start(&[]);
+        cluster.kubectl(&["apply", "-k", DEPLOY]);
+        cluster.kubectl(&["wait", "--for=condition=Established", "--timeout=180s", "crd/volumes.sealblk.io"]);
+        let namespace = cluster.namespace("vms");
+        let admin = Access { kubeconfig: Some(cluster.admin_kubeconfig()), context: None };
+        let nodes = Access { kubeconfig: Some(cluster.kubeconfig("sealblk-system", "sealblk-node")), context: None };
+        let volumes: Vec<Volume> = (0..count).map(|index| Volume::new(&namespace, index)).collect();
+        on_their_nodes(&volumes, |volume| volume.make(&admin));
 
-    let (before, began) = (asked(&cluster), Instant::now());
-    let lost = 7;
-    let hit: Vec<Volume> = volumes.iter().filter(|volume| volume.has_copy_on(lost)).cloned().collect();
-    assert!(!hit.is_empty());
-    let times = on_their_nodes(&hit, |volume| volume.lose(&nodes, lost));
-    tell("the loss of a node, all its volumes at once", &times, began.elapsed(), asked(&cluster) - before);
-    assert_eq!(asked(&cluster) - before, hit.len() * LOSS_REQUESTS);
+        let (before, began) = (asked(&cluster), Instant::now());
+        let times = on_their_nodes(&volumes, |volume| volume.attach(&nodes));
+        tell("attach, all volumes at once", &times, began.elapsed(), asked(&cluster) - before);
+        assert_eq!(asked(&cluster) - before, count * ATTACH_REQUESTS);
 
-    let text = cluster.kubectl(&["-n", &namespace, "get", "volumes.sealblk.io", "disk-0", "-o", "json"]);
-    let object: serde_json::Value = serde_json::from_str(&text).expect("a Volume");
-    println!("a Volume with three members takes {} bytes", object.to_string().len());
+        let (before, began) = (asked(&cluster), Instant::now());
+        let lost = 7;
+        let hit: Vec<Volume> = volumes.iter().filter(|volume| volume.has_copy_on(lost)).cloned().collect();
+        assert!(!hit.is_empty());
+        let times = on_their_nodes(&hit, |volume| volume.lose(&nodes, lost));
+        tell("the loss of a node, all its volumes at once", &times, began.elapsed(), asked(&cluster) - before);
+        assert_eq!(asked(&cluster) - before, hit.len() * LOSS_REQUESTS);
 
-    let before = asked(&cluster);
-    thread::sleep(REST);
-    assert_eq!(asked(&cluster), before, "at rest nobody asks for anything");
+        let text = cluster.kubectl(&["-n", &namespace, "get", "volumes.sealblk.io", "disk-0", "-o", "json"]);
+        let object: serde_json::Value = serde_json::from_str(&text).expect("a Volume");
+        println!("a Volume with three members takes {} bytes", object.to_string().len());
+
+        let before = asked(&cluster);
+        thread::sleep(REST);
+        assert_eq!(asked(&cluster), before, "at rest nobody asks for anything");
+    }
 }
 
 /// A volume with copies on three nodes, served on the first of them.

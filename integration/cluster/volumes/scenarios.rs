@@ -131,76 +131,6 @@ fn deleted_object_stays_until_its_copies_are_gone() {
     assert!(!fixture.cluster.try_kubectl_as(&fixture.cluster.admin_kubeconfig(), &get).status.success());
 }
 
-#[test]
-fn attach_follows_member_changes() {
-    let mut fixture = Fixture::start().with_volume();
-    let writer = fixture.serve(0);
-    fixture.await_column("IN-SYNC", "3/3");
-    let spec = fixture.object()["spec"].clone();
-    let load = Load::start(&writer.socket, Model::new(BLOCKS), Manner::usual(62));
-    load.await_progress(200);
-
-    fixture.kill_replica(2);
-    fs::remove_dir_all(fixture.copy(2)).unwrap();
-    fixture.await_column("IN-SYNC", "2/3");
-    succeed(fixture.command("volume").arg("remove-member").arg(fixture.copy(0)).arg(name(2)));
-    fixture.await_column("IN-SYNC", "2/2");
-    fixture.await_column("READY", "True");
-    assert_eq!(fixture.condition("Degraded").0, "False");
-    assert_eq!(fixture.object()["status"]["view"]["members"][2]["state"], "Retired");
-    load.await_progress(200);
-
-    fixture.start_replica(2);
-    let member = format!("{}={}", name(2), fixture.address(2));
-    succeed(fixture.command("volume").arg("add-member").arg(fixture.copy(0)).args([&member, "--wait"]));
-    fixture.await_column("IN-SYNC", "3/3");
-    load.await_progress(200);
-    assert_eq!(fixture.object()["spec"], spec, "the spec is the user's");
-    // Nodes have no permission to change the spec. An administrator may, and the change takes effect.
-    let with_spec = |fixture: &Fixture, arguments: &[&str], kubeconfig: &Path| {
-        let mut command = fixture.command("volume");
-        command.arg(arguments[0]).arg(fixture.copy(0)).args(&arguments[1..]);
-        command.args(["--volume", &fixture.volume(), "--kubeconfig"]).arg(kubeconfig);
-        command
-    };
-    let node = fixture.kubeconfig().to_owned();
-    let said = fail(&mut with_spec(&fixture, &["remove-member", &name(1)], &node));
-    assert!(said.contains("were changed, but its spec was not") && said.contains("set spec.members"), "{said}");
-    fixture.await_column("IN-SYNC", "2/2");
-    let admin = fixture.cluster.admin_kubeconfig();
-    let member = format!("{}={},zone=a", name(2), fixture.address(2));
-    let output = succeed(&mut with_spec(&fixture, &["add-member", &member], &admin));
-    assert!(String::from_utf8_lossy(&output.stdout).contains("has its zone set"), "{output:?}");
-    let members = json!([
-        {"node": name(0), "address": fixture.address(0)},
-        {"node": name(2), "address": fixture.address(2), "zone": "a"},
-    ]);
-    assert_eq!(fixture.object()["spec"]["members"], members);
-    assert_eq!(fixture.condition("Spread").0, "Unknown");
-    // A warning if all copies are in one zone.
-    let member = format!("{}={},zone=a", name(0), fixture.address(0));
-    let output = succeed(&mut with_spec(&fixture, &["add-member", &member], &admin));
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("could be spread better over zones: all 2 copies are in zone a"), "{said}");
-    assert_eq!(fixture.condition("Spread").0, "False");
-    let member = format!("{}={},zone=b", name(0), fixture.address(0));
-    let output = succeed(&mut with_spec(&fixture, &["add-member", &member], &admin));
-    assert_eq!(String::from_utf8_lossy(&output.stderr), "");
-    assert_eq!(fixture.condition("Spread").0, "True");
-    assert_eq!(fixture.object()["spec"]["members"][0]["zone"], "b");
-    let model = load.finish();
-    writer.process.terminate();
-
-    let writer = fixture.serve(2);
-    let load = Load::start(&writer.socket, model, Manner::usual(63));
-    load.await_progress(200);
-    let member = format!("{}={}", name(1), fixture.address(1));
-    succeed(fixture.command("volume").arg("add-member").arg(fixture.copy(2)).args([&member, "--wait"]));
-    load.finish();
-    writer.process.terminate();
-    fixture.assert_equal();
-}
-
 /// Nodes may change the status of every volume, and members read and write one without encryption.
 #[test]
 fn unencrypted_volume_ignores_members_only_in_status() {
@@ -378,14 +308,6 @@ fn io_continues_without_api_server_until_a_copy_is_lost() {
     without_api_server(Cluster::stop_api_server, Cluster::start_api_server);
 }
 
-#[test]
-fn io_continues_with_hung_api_server_until_a_copy_is_lost() {
-    without_api_server(
-        |cluster| cluster.signal_api_server(Signal::STOP),
-        |cluster| cluster.signal_api_server(Signal::CONT),
-    );
-}
-
 fn without_api_server(away: impl Fn(&Cluster), back: impl Fn(&Cluster)) {
     let mut fixture = Fixture::start_alone().with_volume();
     let mut writer = fixture.serve(0);
@@ -405,59 +327,6 @@ fn without_api_server(away: impl Fn(&Cluster), back: impl Fn(&Cluster)) {
     load.finish();
     writer.process.terminate();
     fixture.assert_equal();
-}
-
-#[test]
-fn attach_by_name_without_local_copy() {
-    let mut fixture = Fixture::start_alone().with_volume();
-    let home = NODES;
-    let mut old = fixture.serve(home);
-    fixture.await_column("WRITER", "node-d");
-    fixture.await_column("READY", "True");
-    let mut load = Load::start(&old.socket, Model::new(BLOCKS), Manner::usual(65));
-    load.await_progress(300);
-    fixture.kill_replica(0);
-    fixture.await_column("IN-SYNC", "2/3");
-    load.await_progress(300);
-    fixture.start_replica(0);
-    fixture.await_column("IN-SYNC", "3/3");
-    // To a member and back.
-    for node in [1, home] {
-        load.await_progress(300);
-        let new = fixture.take_over(node);
-        let model = load.abandon();
-        old.process.await_line("another process has taken over the volume");
-        old.process.terminate();
-        fixture.await_column("WRITER", &name(node));
-        load = Load::start(&new.socket, model, Manner::usual(66));
-        old = new;
-    }
-    fixture.await_column("IN-SYNC", "3/3");
-    load.finish();
-    old.process.terminate();
-    fixture.assert_equal();
-    assert!(!fixture.has_folder(home), "nothing is stored on the node");
-    let refused: Vec<_> = fixture.requests().into_iter().filter(|request| request.ends_with(" 403")).collect();
-    assert_eq!(refused, [] as [String; 0], "deploy/ grants what it takes");
-
-    // A Volume whose sectors have another size than those of its copies is not attached.
-    let view = fixture.view_number();
-    let patch = r#"{"spec":{"sectorSize":512}}"#;
-    fixture.cluster.kubectl(&[
-        "-n",
-        &fixture.namespace,
-        "patch",
-        "volumes.sealblk.io",
-        VOLUME,
-        "--type=merge",
-        "-p",
-        patch,
-    ]);
-    let mut writer = fixture.begin_to_serve(home);
-    assert_eq!(writer.process.await_end().code(), Some(1));
-    let said = writer.process.said();
-    assert!(said.contains("its sector size is 512 and that of its copies is 4096: set it back"), "{said}");
-    assert_eq!(fixture.view_number(), view);
 }
 
 #[test]
@@ -523,6 +392,141 @@ fn api_server_takes_validation_rules() {
         let output = fixture.cluster.try_with_manifest("create", &nonsense.to_string());
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && said.contains(field), "{field} {value}: {said}");
+    }
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn attach_follows_member_changes() {
+        let mut fixture = Fixture::start().with_volume();
+        let writer = fixture.serve(0);
+        fixture.await_column("IN-SYNC", "3/3");
+        let spec = fixture.object()["spec"].clone();
+        let load = Load::start(&writer.socket, Model::new(BLOCKS), Manner::usual(62));
+        load.await_progress(200);
+
+        fixture.kill_replica(2);
+        fs::remove_dir_all(fixture.copy(2)).unwrap();
+        fixture.await_column("IN-SYNC", "2/3");
+        succeed(fixture.command("volume").arg("remove-member").arg(fixture.copy(0)).arg(name(2)));
+        fixture.await_column("IN-SYNC", "2/2");
+        fixture.await_column("READY", "True");
+        assert_eq!(fixture.condition("Degraded").0, "False");
+        assert_eq!(fixture.object()["status"]["view"]["members"][2]["state"], "Retired");
+        load.await_progress(200);
+
+        fixture.start_replica(2);
+        let member = format!("{}={}", name(2), fixture.address(2));
+        succeed(fixture.command("volume").arg("add-member").arg(fixture.copy(0)).args([&member, "--wait"]));
+        fixture.await_column("IN-SYNC", "3/3");
+        load.await_progress(200);
+        assert_eq!(fixture.object()["spec"], spec, "the spec is the user's");
+        // Nodes have no permission to change the spec. An administrator may, and the change takes effect.
+        let with_spec = |fixture: &Fixture, arguments: &[&str], kubeconfig: &Path| {
+            let mut command = fixture.command("volume");
+            command.arg(arguments[0]).arg(fixture.copy(0)).args(&arguments[1..]);
+            command.args(["--volume", &fixture.volume(), "--kubeconfig"]).arg(kubeconfig);
+            command
+        };
+        let node = fixture.kubeconfig().to_owned();
+        let said = fail(&mut with_spec(&fixture, &["remove-member", &name(1)], &node));
+        assert!(said.contains("were changed, but its spec was not") && said.contains("set spec.members"), "{said}");
+        fixture.await_column("IN-SYNC", "2/2");
+        let admin = fixture.cluster.admin_kubeconfig();
+        let member = format!("{}={},zone=a", name(2), fixture.address(2));
+        let output = succeed(&mut with_spec(&fixture, &["add-member", &member], &admin));
+        assert!(String::from_utf8_lossy(&output.stdout).contains("has its zone set"), "{output:?}");
+        let members = json!([
+            {"node": name(0), "address": fixture.address(0)},
+            {"node": name(2), "address": fixture.address(2), "zone": "a"},
+        ]);
+        assert_eq!(fixture.object()["spec"]["members"], members);
+        assert_eq!(fixture.condition("Spread").0, "Unknown");
+        // A warning if all copies are in one zone.
+        let member = format!("{}={},zone=a", name(0), fixture.address(0));
+        let output = succeed(&mut with_spec(&fixture, &["add-member", &member], &admin));
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(said.contains("could be spread better over zones: all 2 copies are in zone a"), "{said}");
+        assert_eq!(fixture.condition("Spread").0, "False");
+        let member = format!("{}={},zone=b", name(0), fixture.address(0));
+        let output = succeed(&mut with_spec(&fixture, &["add-member", &member], &admin));
+        assert_eq!(String::from_utf8_lossy(&output.stderr), "");
+        assert_eq!(fixture.condition("Spread").0, "True");
+        assert_eq!(fixture.object()["spec"]["members"][0]["zone"], "b");
+        let model = load.finish();
+        writer.process.terminate();
+
+        let writer = fixture.serve(2);
+        let load = Load::start(&writer.socket, model, Manner::usual(63));
+        load.await_progress(200);
+        let member = format!("{}={}", name(1), fixture.address(1));
+        succeed(fixture.command("volume").arg("add-member").arg(fixture.copy(2)).args([&member, "--wait"]));
+        load.finish();
+        writer.process.terminate();
+        fixture.assert_equal();
+    }
+
+    #[test]
+    fn io_continues_with_hung_api_server_until_a_copy_is_lost() {
+        without_api_server(
+            |cluster| cluster.signal_api_server(Signal::STOP),
+            |cluster| cluster.signal_api_server(Signal::CONT),
+        );
+    }
+
+    #[test]
+    fn attach_by_name_without_local_copy() {
+        let mut fixture = Fixture::start_alone().with_volume();
+        let home = NODES;
+        let mut old = fixture.serve(home);
+        fixture.await_column("WRITER", "node-d");
+        fixture.await_column("READY", "True");
+        let mut load = Load::start(&old.socket, Model::new(BLOCKS), Manner::usual(65));
+        load.await_progress(300);
+        fixture.kill_replica(0);
+        fixture.await_column("IN-SYNC", "2/3");
+        load.await_progress(300);
+        fixture.start_replica(0);
+        fixture.await_column("IN-SYNC", "3/3");
+        // To a member and back.
+        for node in [1, home] {
+            load.await_progress(300);
+            let new = fixture.take_over(node);
+            let model = load.abandon();
+            old.process.await_line("another process has taken over the volume");
+            old.process.terminate();
+            fixture.await_column("WRITER", &name(node));
+            load = Load::start(&new.socket, model, Manner::usual(66));
+            old = new;
+        }
+        fixture.await_column("IN-SYNC", "3/3");
+        load.finish();
+        old.process.terminate();
+        fixture.assert_equal();
+        assert!(!fixture.has_folder(home), "nothing is stored on the node");
+        let refused: Vec<_> = fixture.requests().into_iter().filter(|request| request.ends_with(" 403")).collect();
+        assert_eq!(refused, [] as [String; 0], "deploy/ grants what it takes");
+
+        // A Volume whose sectors have another size than those of its copies is not attached.
+        let view = fixture.view_number();
+        let patch = r#"{"spec":{"sectorSize":512}}"#;
+        fixture.cluster.kubectl(&[
+            "-n",
+            &fixture.namespace,
+            "patch",
+            "volumes.sealblk.io",
+            VOLUME,
+            "--type=merge",
+            "-p",
+            patch,
+        ]);
+        let mut writer = fixture.begin_to_serve(home);
+        assert_eq!(writer.process.await_end().code(), Some(1));
+        let said = writer.process.said();
+        assert!(said.contains("its sector size is 512 and that of its copies is 4096: set it back"), "{said}");
+        assert_eq!(fixture.view_number(), view);
     }
 }
 

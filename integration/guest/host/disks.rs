@@ -16,55 +16,6 @@ fn disk_is_added_without_checksums_on_request() {
 }
 
 #[test]
-fn disk_is_added_and_removed_as_a_whole() {
-    let host = Host::with_package();
-    let before = host.everything();
-    let said = host.run("sealblk disk add vm-7 --size 64M");
-    assert!(said.contains("is served on /run/sealblk/vm-7") && said.contains("Back it up"), "{said}");
-    assert_eq!(host.run("systemctl is-enabled sealblk@vm-7; stat -c '%G %a' /run/sealblk/vm-7"), "enabled\nkvm 660\n");
-    host.run(
-        "sealblk check-config && echo image | sealblk volume import vm-7 - --raw && sealblk volume resize vm-7 128M",
-    );
-    assert_eq!(host.run("sealblk volume export vm-7 - | tr -d '\\0'"), "image\n");
-    assert!(host.fail("sealblk disk add vm-7 --size 1G").contains("/etc/sealblk/disks/vm-7.yaml exists"));
-    // A script that deletes a folder of this name somewhere else must not hit the disk.
-    assert!(host.fail("sealblk volume delete vm-7 --yes").contains("is not a volume"));
-
-    let mut guest = Guest::connect(&host.path("run/sealblk/vm-7"));
-    guest.write(100 << 20, &pattern(1, 4096));
-    assert!(host.run("sealblk volume status vm-7 --json").contains("\"size_bytes\": 134217728"));
-    assert!(host.fail("sealblk disk remove vm-7 --yes").contains("uses it: shut that down first"));
-    assert!(guest.read(100 << 20, 4096) == pattern(1, 4096));
-    drop(guest);
-    wait_until("no machine", || host.run("sealblk volume status vm-7").contains("none is connected"));
-    assert!(host.fail("sealblk disk remove vm-7").contains("confirm with --yes"));
-    host.run("systemctl is-active sealblk@vm-7 && sealblk disk remove vm-7 --yes");
-    assert_eq!(host.everything(), before);
-    assert!(host.fail("sealblk disk remove vm-7 --yes").contains("has no disk vm-7"));
-
-    // The volume cannot be made; the service cannot start; the user has no rights.
-    assert!(host.fail("sealblk disk add vm-7 --size 1000").contains("sector size"));
-    host.run("sealblk key generate --output /root/key.yaml");
-    let error = host.fail("sealblk disk add vm-7 --size 64M --key file:/root/key.yaml");
-    assert!(error.contains("/root/key.yaml") && error.contains("ProtectHome"), "{error}");
-    host.run("mkdir /etc/systemd/system/sealblk@vm-8.service.d");
-    host.write("etc/systemd/system/sealblk@vm-8.service.d/override.conf", "[Service]\nExecStartPre=/bin/false\n");
-    assert!(host.fail("sealblk disk add vm-8 --size 64M").contains("cannot start sealblk@vm-8.service"));
-    assert!(host.fail("setpriv --reuid 65534 sealblk disk add vm-7 --size 64M").contains("only root"));
-    assert_eq!(host.everything(), before);
-
-    // Keys that something else needs stay.
-    let key = "/etc/sealblk/keys/vm-7.yaml";
-    host.run(&format!("sealblk disk add vm-7 --size 64M && sealblk disk add vm-9 --size 64M --key file:{key}"));
-    assert!(host.run("sealblk disk remove vm-7 --yes").contains("stays, as disk vm-9 has it, too"));
-    assert!(host.fail("sealblk disk add vm-7 --size 64M").contains("use that key with --key"));
-    host.run(&format!("sealblk disk remove vm-9 --yes && sealblk disk add vm-7 --size 64M --key file:{key}"));
-    host.run("cp --archive /var/lib/sealblk/vm-7 /var/lib/sealblk/monday");
-    assert!(host.run("sealblk disk remove vm-7 --yes").contains("stays, as it opens /var/lib/sealblk/monday, too"));
-    host.run(&format!("sealblk volume export /var/lib/sealblk/monday - --key file:{key} >/dev/null"));
-}
-
-#[test]
 fn disks_are_made_from_an_image_and_from_each_other_by_their_names() {
     let host = Host::with_package();
     let before = host.everything();
@@ -218,6 +169,62 @@ fn disk_without_its_key_is_tried_again_by_a_timer_until_it_is_stopped() {
     lose_key();
     host.run("sealblk disk remove vm-1 --yes");
     assert_eq!(host.everything(), before);
+}
+
+mod tier_system {
+    use super::*;
+
+    #[test]
+    fn disk_is_added_and_removed_as_a_whole() {
+        let host = Host::with_package();
+        let before = host.everything();
+        let said = host.run("sealblk disk add vm-7 --size 64M");
+        assert!(said.contains("is served on /run/sealblk/vm-7") && said.contains("Back it up"), "{said}");
+        assert_eq!(
+            host.run("systemctl is-enabled sealblk@vm-7; stat -c '%G %a' /run/sealblk/vm-7"),
+            "enabled\nkvm 660\n"
+        );
+        host.run(
+            "sealblk check-config && echo image | sealblk volume import vm-7 - --raw && sealblk volume resize vm-7 128M",
+        );
+        assert_eq!(host.run("sealblk volume export vm-7 - | tr -d '\\0'"), "image\n");
+        assert!(host.fail("sealblk disk add vm-7 --size 1G").contains("/etc/sealblk/disks/vm-7.yaml exists"));
+        // A script that deletes a folder of this name somewhere else must not hit the disk.
+        assert!(host.fail("sealblk volume delete vm-7 --yes").contains("is not a volume"));
+
+        let mut guest = Guest::connect(&host.path("run/sealblk/vm-7"));
+        guest.write(100 << 20, &pattern(1, 4096));
+        assert!(host.run("sealblk volume status vm-7 --json").contains("\"size_bytes\": 134217728"));
+        assert!(host.fail("sealblk disk remove vm-7 --yes").contains("uses it: shut that down first"));
+        assert!(guest.read(100 << 20, 4096) == pattern(1, 4096));
+        drop(guest);
+        wait_until("no machine", || host.run("sealblk volume status vm-7").contains("none is connected"));
+        assert!(host.fail("sealblk disk remove vm-7").contains("confirm with --yes"));
+        host.run("systemctl is-active sealblk@vm-7 && sealblk disk remove vm-7 --yes");
+        assert_eq!(host.everything(), before);
+        assert!(host.fail("sealblk disk remove vm-7 --yes").contains("has no disk vm-7"));
+
+        // The volume cannot be made; the service cannot start; the user has no rights.
+        assert!(host.fail("sealblk disk add vm-7 --size 1000").contains("sector size"));
+        host.run("sealblk key generate --output /root/key.yaml");
+        let error = host.fail("sealblk disk add vm-7 --size 64M --key file:/root/key.yaml");
+        assert!(error.contains("/root/key.yaml") && error.contains("ProtectHome"), "{error}");
+        host.run("mkdir /etc/systemd/system/sealblk@vm-8.service.d");
+        host.write("etc/systemd/system/sealblk@vm-8.service.d/override.conf", "[Service]\nExecStartPre=/bin/false\n");
+        assert!(host.fail("sealblk disk add vm-8 --size 64M").contains("cannot start sealblk@vm-8.service"));
+        assert!(host.fail("setpriv --reuid 65534 sealblk disk add vm-7 --size 64M").contains("only root"));
+        assert_eq!(host.everything(), before);
+
+        // Keys that something else needs stay.
+        let key = "/etc/sealblk/keys/vm-7.yaml";
+        host.run(&format!("sealblk disk add vm-7 --size 64M && sealblk disk add vm-9 --size 64M --key file:{key}"));
+        assert!(host.run("sealblk disk remove vm-7 --yes").contains("stays, as disk vm-9 has it, too"));
+        assert!(host.fail("sealblk disk add vm-7 --size 64M").contains("use that key with --key"));
+        host.run(&format!("sealblk disk remove vm-9 --yes && sealblk disk add vm-7 --size 64M --key file:{key}"));
+        host.run("cp --archive /var/lib/sealblk/vm-7 /var/lib/sealblk/monday");
+        assert!(host.run("sealblk disk remove vm-7 --yes").contains("stays, as it opens /var/lib/sealblk/monday, too"));
+        host.run(&format!("sealblk volume export /var/lib/sealblk/monday - --key file:{key} >/dev/null"));
+    }
 }
 
 impl Host {

@@ -5,43 +5,6 @@ use support::wait_until;
 
 use super::Host;
 
-#[test]
-fn mapped_disk_outlasts_its_service_and_a_reboot_until_it_is_unmapped() {
-    let mut host = Host::with_package();
-    let before = host.everything();
-    host.run("sealblk disk add data --size 64M");
-    assert!(host.run("sealblk disk map data").contains("is the block device /run/sealblk/data.device"));
-    host.run("sealblk disk map data && mkfs.ext4 -q /run/sealblk/data.device && mount /run/sealblk/data.device /mnt");
-    let application = Application::start(&host.path("mnt"));
-    for event in ["reload", "restart", "kill --signal KILL"] {
-        application.await_progress();
-        host.run(&format!("systemctl {event} sealblk@data"));
-    }
-    application.await_progress();
-    let flushed = application.finish();
-
-    // The snapshot has this file only if the file system is frozen.
-    host.run("echo text >/mnt/unflushed && sealblk volume snapshot data@monday && rm /mnt/unflushed");
-    assert_eq!(host.run("sealblk volume mount data@monday /media >/dev/null && cat /media/unflushed"), "text\n");
-    host.run("umount /media");
-    backup_without_capabilities_freezes(&host);
-    kill_of_a_whole_service_leaves_nothing_frozen(&host);
-    assert!(host.fail("sealblk disk unmap data").contains("is in use"));
-    assert!(host.fail("sealblk disk remove data --yes").contains("sealblk disk unmap data"));
-    host.run("sealblk volume resize data 96M && test $(blockdev --getsize64 /run/sealblk/data.device) = 100663296");
-
-    host.cut_power();
-    host.boot_again();
-    host.run("mount /run/sealblk/data.device /mnt");
-    flushed.assert_in(&host.path("mnt"));
-    reboot_ends_the_users_before_the_disk(&mut host);
-    host.run("umount /mnt && sealblk disk unmap data");
-    assert_eq!(host.run("sealblk disk unmap data"), "disk data is not mapped\n");
-    host.await_no_machine("data");
-    wait_until("the removal", || host.command("sealblk disk remove data --yes").output().unwrap().status.success());
-    assert_eq!(host.everything(), before);
-}
-
 /// The disk is mounted by hand, so systemd does not know who needs it.
 fn reboot_ends_the_users_before_the_disk(host: &mut Host) {
     // This service has no file open while it runs.
@@ -178,6 +141,49 @@ fn disk_at_the_directory_for_temporary_files_returns_after_a_kill() {
     wait_until("the write", || writer.try_wait().unwrap().is_some());
     assert!(writer.wait().unwrap().success());
     host.run("umount /var/tmp && sealblk disk unmap data");
+}
+
+mod tier_system {
+    use super::*;
+
+    #[test]
+    fn mapped_disk_outlasts_its_service_and_a_reboot_until_it_is_unmapped() {
+        let mut host = Host::with_package();
+        let before = host.everything();
+        host.run("sealblk disk add data --size 64M");
+        assert!(host.run("sealblk disk map data").contains("is the block device /run/sealblk/data.device"));
+        host.run(
+            "sealblk disk map data && mkfs.ext4 -q /run/sealblk/data.device && mount /run/sealblk/data.device /mnt",
+        );
+        let application = Application::start(&host.path("mnt"));
+        for event in ["reload", "restart", "kill --signal KILL"] {
+            application.await_progress();
+            host.run(&format!("systemctl {event} sealblk@data"));
+        }
+        application.await_progress();
+        let flushed = application.finish();
+
+        // The snapshot has this file only if the file system is frozen.
+        host.run("echo text >/mnt/unflushed && sealblk volume snapshot data@monday && rm /mnt/unflushed");
+        assert_eq!(host.run("sealblk volume mount data@monday /media >/dev/null && cat /media/unflushed"), "text\n");
+        host.run("umount /media");
+        backup_without_capabilities_freezes(&host);
+        kill_of_a_whole_service_leaves_nothing_frozen(&host);
+        assert!(host.fail("sealblk disk unmap data").contains("is in use"));
+        assert!(host.fail("sealblk disk remove data --yes").contains("sealblk disk unmap data"));
+        host.run("sealblk volume resize data 96M && test $(blockdev --getsize64 /run/sealblk/data.device) = 100663296");
+
+        host.cut_power();
+        host.boot_again();
+        host.run("mount /run/sealblk/data.device /mnt");
+        flushed.assert_in(&host.path("mnt"));
+        reboot_ends_the_users_before_the_disk(&mut host);
+        host.run("umount /mnt && sealblk disk unmap data");
+        assert_eq!(host.run("sealblk disk unmap data"), "disk data is not mapped\n");
+        host.await_no_machine("data");
+        wait_until("the removal", || host.command("sealblk disk remove data --yes").output().unwrap().status.success());
+        assert_eq!(host.everything(), before);
+    }
 }
 
 const DATABASE: &str = "\

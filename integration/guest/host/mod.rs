@@ -39,57 +39,6 @@ socket-group: kvm
 key: file:/etc/sealblk/keys/vm-1.yaml
 ";
 
-#[test]
-fn guest_keeps_disk_of_package_through_reload_restart_and_kill() {
-    let host = Host::boot("debian-host", PACKAGES);
-    host.install_package();
-    // As Debian's QEMU does.
-    host.run("echo g kvm - | systemd-sysusers -");
-    host.run("sealblk key generate --output /etc/sealblk/keys/vm-1.yaml");
-    host.run("sealblk volume create /var/lib/sealblk/vm-1 --size 64M --key file:/etc/sealblk/keys/vm-1.yaml");
-    host.write("etc/sealblk/disks/vm-1.yaml", SETTINGS);
-    assert_eq!(host.run("sealblk check-config"), "/etc/sealblk/disks/vm-1.yaml: ok\n");
-    host.run("systemctl enable --now sealblk@vm-1");
-
-    let socket = host.path("run/sealblk/vm-1");
-    let job = include_str!("job.sh");
-    let mut guest = Machine { disk: &socket, queues: 2, start: Start::Kernel, job }.boot();
-    guest.booted();
-    let mut process = host.main_process();
-    for (name, command) in [
-        ("reload", "systemctl reload sealblk@vm-1"),
-        ("restart", "systemctl restart sealblk@vm-1"),
-        ("reload-again", "systemctl reload sealblk@vm-1"),
-        // Of a process that systemd has not started itself.
-        ("kill", "systemctl kill --signal KILL sealblk@vm-1"),
-    ] {
-        guest.answer_to("next", name);
-        host.run(command);
-        guest.ok(name);
-        let next = host.main_process();
-        assert_ne!(next, process, "{name}");
-        process = next;
-    }
-
-    // A reload with a mistake fails, and the disk is served as before.
-    host.write("etc/sealblk/disks/vm-1.yaml", &format!("{SETTINGS}seriel: vm-1\n"));
-    let output = host.command("systemctl reload sealblk@vm-1").output().unwrap();
-    assert!(!output.status.success());
-    let checked = host.command("sealblk check-config").output().unwrap();
-    let text = String::from_utf8(checked.stdout).unwrap();
-    assert!(!checked.status.success() && text.contains("vm-1.yaml, line 5: unexpected argument '--seriel'"), "{text}");
-    assert_eq!(host.main_process(), process);
-    guest.answer_to("next", "go-on");
-    guest.ok("go-on");
-    guest.answer_to("next", "end");
-    guest.done();
-
-    // systemd waits for the end of a process that it has not started itself, too.
-    host.write("etc/sealblk/disks/vm-1.yaml", SETTINGS);
-    host.run("systemctl reload sealblk@vm-1 && systemctl stop sealblk@vm-1");
-    assert_eq!(host.run("systemctl show --property Result --value sealblk@vm-1"), "success\n");
-}
-
 /// As the documentation describes it.
 #[test]
 fn disk_of_package_can_have_user_of_its_own() {
@@ -175,6 +124,64 @@ fn package_has_units_manual_and_completions() {
     assert_eq!(host.run("sealblk check-config"), "/etc/sealblk/replica.yaml: ok\n");
     host.run("systemctl start sealblk-replica && sealblk replica status /var/lib/sealblk");
     host.run("systemctl stop sealblk-replica");
+}
+
+mod tier_system {
+    use super::*;
+
+    #[test]
+    fn guest_keeps_disk_of_package_through_reload_restart_and_kill() {
+        let host = Host::boot("debian-host", PACKAGES);
+        host.install_package();
+        // As Debian's QEMU does.
+        host.run("echo g kvm - | systemd-sysusers -");
+        host.run("sealblk key generate --output /etc/sealblk/keys/vm-1.yaml");
+        host.run("sealblk volume create /var/lib/sealblk/vm-1 --size 64M --key file:/etc/sealblk/keys/vm-1.yaml");
+        host.write("etc/sealblk/disks/vm-1.yaml", SETTINGS);
+        assert_eq!(host.run("sealblk check-config"), "/etc/sealblk/disks/vm-1.yaml: ok\n");
+        host.run("systemctl enable --now sealblk@vm-1");
+
+        let socket = host.path("run/sealblk/vm-1");
+        let job = include_str!("job.sh");
+        let mut guest = Machine { disk: &socket, queues: 2, start: Start::Kernel, job }.boot();
+        guest.booted();
+        let mut process = host.main_process();
+        for (name, command) in [
+            ("reload", "systemctl reload sealblk@vm-1"),
+            ("restart", "systemctl restart sealblk@vm-1"),
+            ("reload-again", "systemctl reload sealblk@vm-1"),
+            // Of a process that systemd has not started itself.
+            ("kill", "systemctl kill --signal KILL sealblk@vm-1"),
+        ] {
+            guest.answer_to("next", name);
+            host.run(command);
+            guest.ok(name);
+            let next = host.main_process();
+            assert_ne!(next, process, "{name}");
+            process = next;
+        }
+
+        // A reload with a mistake fails, and the disk is served as before.
+        host.write("etc/sealblk/disks/vm-1.yaml", &format!("{SETTINGS}seriel: vm-1\n"));
+        let output = host.command("systemctl reload sealblk@vm-1").output().unwrap();
+        assert!(!output.status.success());
+        let checked = host.command("sealblk check-config").output().unwrap();
+        let text = String::from_utf8(checked.stdout).unwrap();
+        assert!(
+            !checked.status.success() && text.contains("vm-1.yaml, line 5: unexpected argument '--seriel'"),
+            "{text}"
+        );
+        assert_eq!(host.main_process(), process);
+        guest.answer_to("next", "go-on");
+        guest.ok("go-on");
+        guest.answer_to("next", "end");
+        guest.done();
+
+        // systemd waits for the end of a process that it has not started itself, too.
+        host.write("etc/sealblk/disks/vm-1.yaml", SETTINGS);
+        host.run("systemctl reload sealblk@vm-1 && systemctl stop sealblk@vm-1");
+        assert_eq!(host.run("systemctl show --property Result --value sealblk@vm-1"), "success\n");
+    }
 }
 
 /// A Debian on which the package gets installed. The modules of this folder add the steps that their tests share.

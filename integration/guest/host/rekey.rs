@@ -12,47 +12,6 @@ pub(super) const KEY: &str = "/etc/sealblk/keys/s.yaml";
 pub(super) const REKEY: &str = "sealblk disk rekey s --yes";
 
 #[test]
-fn rekey_says_what_becomes_of_snapshots_and_clones_and_keeps_the_name() {
-    let host = Host::with_package();
-    let before = host.everything();
-    host.add_with_content("s", "", "monday");
-    host.run("sealblk volume snapshot s@monday && sealblk disk add clone --from s@monday");
-    host.run(&format!("echo friday | sealblk volume import s - --raw && cp {KEY} /srv/leaked"));
-    let id = host.run("sealblk volume info s | sed -n 's/^id *//p' | tr -d -");
-
-    let mut guest = Guest::connect_as(&host.path("run/sealblk/s"), Options::FIRECRACKER);
-    guest.read(0, 512);
-    assert!(host.fail(REKEY).contains("its VM cannot connect again"));
-    drop(guest);
-    host.await_no_machine("s");
-    let unchanged = host.everything();
-    let asked = host.command("sealblk disk rekey s").output().unwrap();
-    let said = String::from_utf8(asked.stdout).unwrap();
-    assert_eq!(asked.status.code(), Some(2));
-    assert!(
-        said.contains("will be DELETED: monday") && said.contains("go on working: /var/lib/sealblk/clone"),
-        "{said}"
-    );
-    assert!(host.fail("sealblk disk rekey s --cancel").contains("no change of its key is under way"));
-    assert_eq!(host.everything(), unchanged);
-
-    assert!(
-        host.run(&format!("{REKEY} 2>&1"))
-            .contains("still opens the old volume, which stays for /var/lib/sealblk/clone")
-    );
-    host.run("sealblk check-config && systemctl is-enabled sealblk@s && cmp /srv/leaked /etc/sealblk/keys/s.old-*");
-    assert_eq!(Guest::connect(&host.path("run/sealblk/s")).read(0, 512)[..8], *b"friday\n\0");
-    host.await_no_machine("s");
-    assert!(host.fail("sealblk volume export s - --key file:/srv/leaked").contains("key"));
-    assert!(!host.run("sealblk volume info s").contains("origin"));
-    assert_eq!(host.run("sealblk volume snapshots s"), "no snapshots\n");
-    assert!(host.run("cat /etc/sealblk/disks/s.yaml").contains(&format!("serial: {}\n", &id[..20])));
-    assert_eq!(host.content("clone"), "monday\n");
-    host.run("sealblk disk remove clone --yes && sealblk disk remove s --yes && rm /etc/sealblk/keys/s.old-*");
-    assert_eq!(host.everything(), before);
-}
-
-#[test]
 fn rekey_keeps_a_shared_key_the_owner_and_the_files_of_the_user() {
     let host = Host::with_package();
     host.add_with_content("s", "", "image");
@@ -199,6 +158,51 @@ fn second_host_of_a_disk_keeps_a_rekey_from_beginning_and_can_remove_the_old_dis
     host.run("cp /etc/sealblk/disks/s.yaml /srv && sealblk disk remove s --keep-volume --yes");
     host.run("cp /srv/s.yaml /etc/sealblk/disks");
     assert_eq!(host.content("s"), "image\n");
+}
+
+mod tier_system {
+    use super::*;
+
+    #[test]
+    fn rekey_says_what_becomes_of_snapshots_and_clones_and_keeps_the_name() {
+        let host = Host::with_package();
+        let before = host.everything();
+        host.add_with_content("s", "", "monday");
+        host.run("sealblk volume snapshot s@monday && sealblk disk add clone --from s@monday");
+        host.run(&format!("echo friday | sealblk volume import s - --raw && cp {KEY} /srv/leaked"));
+        let id = host.run("sealblk volume info s | sed -n 's/^id *//p' | tr -d -");
+
+        let mut guest = Guest::connect_as(&host.path("run/sealblk/s"), Options::FIRECRACKER);
+        guest.read(0, 512);
+        assert!(host.fail(REKEY).contains("its VM cannot connect again"));
+        drop(guest);
+        host.await_no_machine("s");
+        let unchanged = host.everything();
+        let asked = host.command("sealblk disk rekey s").output().unwrap();
+        let said = String::from_utf8(asked.stdout).unwrap();
+        assert_eq!(asked.status.code(), Some(2));
+        assert!(
+            said.contains("will be DELETED: monday") && said.contains("go on working: /var/lib/sealblk/clone"),
+            "{said}"
+        );
+        assert!(host.fail("sealblk disk rekey s --cancel").contains("no change of its key is under way"));
+        assert_eq!(host.everything(), unchanged);
+
+        assert!(
+            host.run(&format!("{REKEY} 2>&1"))
+                .contains("still opens the old volume, which stays for /var/lib/sealblk/clone")
+        );
+        host.run("sealblk check-config && systemctl is-enabled sealblk@s && cmp /srv/leaked /etc/sealblk/keys/s.old-*");
+        assert_eq!(Guest::connect(&host.path("run/sealblk/s")).read(0, 512)[..8], *b"friday\n\0");
+        host.await_no_machine("s");
+        assert!(host.fail("sealblk volume export s - --key file:/srv/leaked").contains("key"));
+        assert!(!host.run("sealblk volume info s").contains("origin"));
+        assert_eq!(host.run("sealblk volume snapshots s"), "no snapshots\n");
+        assert!(host.run("cat /etc/sealblk/disks/s.yaml").contains(&format!("serial: {}\n", &id[..20])));
+        assert_eq!(host.content("clone"), "monday\n");
+        host.run("sealblk disk remove clone --yes && sealblk disk remove s --yes && rm /etc/sealblk/keys/s.old-*");
+        assert_eq!(host.everything(), before);
+    }
 }
 
 impl Host {

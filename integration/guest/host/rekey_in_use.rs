@@ -21,11 +21,6 @@ fn guest_of_a_folder_goes_on_under_the_new_key_with_its_unflushed_writes() {
 }
 
 #[test]
-fn guest_of_copies_goes_on_under_the_new_key_with_its_unflushed_writes() {
-    guest_goes_on(&Host::with_disk(Storage::Copies));
-}
-
-#[test]
 fn guest_goes_on_under_the_new_key_on_a_host_without_a_copy() {
     let host = Host::with_replicas();
     host.run("sealblk disk add s --size 64M --member node-b=127.0.0.1:7421");
@@ -318,6 +313,15 @@ fn disk_with_a_user_of_its_own_gets_a_new_key_under_its_guest_also_on_a_locked_h
     host.run("chmod +x /usr/local/bin/seal && sealblk key lock /run/host.key --with program:/usr/local/bin/seal");
     host.finish_rekey(host.begin_rekey());
     load.finish();
+}
+
+mod tier_system {
+    use super::*;
+
+    #[test]
+    fn guest_of_copies_goes_on_under_the_new_key_with_its_unflushed_writes() {
+        guest_goes_on(&Host::with_disk(Storage::Copies));
+    }
 }
 
 #[derive(Clone, Copy)]

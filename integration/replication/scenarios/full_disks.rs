@@ -67,47 +67,51 @@ impl Fixture {
     }
 }
 
-#[test]
-fn full_disk_of_replica_drops_its_copy() {
-    Fixture::new(1, 21).play();
-}
+mod tier_long {
+    use super::*;
 
-#[test]
-fn full_disk_of_writer_drops_its_copy() {
-    Fixture::new(0, 22).play();
-}
+    #[test]
+    fn full_disk_of_replica_drops_its_copy() {
+        Fixture::new(1, 21).play();
+    }
 
-/// The disk has no space to record which process has the copy. The replica opens it all the same.
-#[test]
-fn replica_restarts_on_full_disk() {
-    let mut fixture = Fixture::new(1, 23);
-    fixture.writer.process.await_line(&format!("the copy on node {} is no longer in sync", name(1)));
-    fixture.disk.fill();
-    fixture.nodes.kill_replica(1);
-    fixture.nodes.start_replica(1);
-    fixture.nodes.replica(1).await_line("cannot record that this process has the copy open");
-    fixture.nodes.replica(1).await_line("opened, in incarnation");
-    fixture.end();
-}
+    #[test]
+    fn full_disk_of_writer_drops_its_copy() {
+        Fixture::new(0, 22).play();
+    }
 
-#[test]
-fn add_member_wait_reports_full_disk() {
-    let mut nodes = Nodes::start(&Plan { spares: 1, ..Plan::USUAL });
-    let writer = nodes.serve(0, &[]);
-    nodes.await_in_sync(0);
-    let mut guest = Guest::connect(&writer.socket);
-    guest.stay();
-    (0..32).for_each(|mib| guest.write(mib << 20, &pattern(mib, 1 << 20)));
-    nodes.kill_replica(3);
-    let disk = SmallMemory::mount(nodes.path(&name(3)), 8 << 20);
-    nodes.start_replica(3);
-    let error = nodes.volume(0, "add-member", &[&nodes.member(3), "--wait"]).unwrap_err();
-    assert!(error.contains("but it cannot sync: it failed: No space left on device"), "{error}");
-    // When there is room it syncs by itself.
-    disk.resize(256 << 20);
-    nodes.await_in_sync(0);
-    drop(guest);
-    writer.process.terminate();
+    /// The disk has no space to record which process has the copy. The replica opens it all the same.
+    #[test]
+    fn replica_restarts_on_full_disk() {
+        let mut fixture = Fixture::new(1, 23);
+        fixture.writer.process.await_line(&format!("the copy on node {} is no longer in sync", name(1)));
+        fixture.disk.fill();
+        fixture.nodes.kill_replica(1);
+        fixture.nodes.start_replica(1);
+        fixture.nodes.replica(1).await_line("cannot record that this process has the copy open");
+        fixture.nodes.replica(1).await_line("opened, in incarnation");
+        fixture.end();
+    }
+
+    #[test]
+    fn add_member_wait_reports_full_disk() {
+        let mut nodes = Nodes::start(&Plan { spares: 1, ..Plan::USUAL });
+        let writer = nodes.serve(0, &[]);
+        nodes.await_in_sync(0);
+        let mut guest = Guest::connect(&writer.socket);
+        guest.stay();
+        (0..32).for_each(|mib| guest.write(mib << 20, &pattern(mib, 1 << 20)));
+        nodes.kill_replica(3);
+        let disk = SmallMemory::mount(nodes.path(&name(3)), 8 << 20);
+        nodes.start_replica(3);
+        let error = nodes.volume(0, "add-member", &[&nodes.member(3), "--wait"]).unwrap_err();
+        assert!(error.contains("but it cannot sync: it failed: No space left on device"), "{error}");
+        // When there is room it syncs by itself.
+        disk.resize(256 << 20);
+        nodes.await_in_sync(0);
+        drop(guest);
+        writer.process.terminate();
+    }
 }
 
 const TRIES_TIME: Duration = Duration::from_secs(5);

@@ -16,51 +16,6 @@ use tempfile::TempDir;
 use crate::fixture::new_model;
 
 #[test]
-fn writes_acknowledged_before_replica_crash_are_resent() {
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let disk = Mount::ext4(LoopDevice::attach(folder.path(), 256 << 20, 512), folder.path());
-    let mut nodes = Nodes::start(&Plan::USUAL);
-    move_copies(&mut nodes, STILL, &disk);
-    let writer = nodes.serve(0, &[]);
-    nodes.await_in_sync(0);
-    // A frozen file system also stops the entry in the flight log, which comes before the acknowledgement.
-    nodes.drop_sums(0);
-    let load = Load::start(&writer.socket, new_model(&Plan::USUAL), Manner::usual(31));
-    load.await_progress(2000);
-
-    let mut turns = 0;
-    let mut most_answered = 0;
-    while turns < TURNS || most_answered < ANSWERED {
-        assert!(turns < TURNS_MAX, "no more than {most_answered} requests have ended while the disk held still");
-        turns += 1;
-        load.rest(true);
-        let (ended, frozen) = (load.ended(), Frozen::freeze(&disk.path));
-        load.rest(false);
-        thread::sleep(PEER_TIMEOUT_TIME / 2);
-        let (answered, status) = (load.ended() - ended, nodes.status(0));
-        // On a busy machine the peer timeout may have passed by now. The answers of such a turn do not count.
-        if status.in_sync == 3 {
-            most_answered = most_answered.max(answered);
-        }
-        // The replica confirms no flush while its disk hangs, and acknowledges only a limited number of writes.
-        nodes.await_out_of_sync(0, STILL);
-        load.await_progress(300);
-        nodes.signal_replica(STILL, Signal::KILL);
-        drop(frozen);
-        nodes.kill_replica(STILL);
-        load.await_progress(100);
-        nodes.start_replica(STILL);
-        nodes.await_in_sync(0);
-        load.await_progress(2000);
-    }
-    load.finish();
-    writer.process.terminate();
-    nodes.assert_equal();
-    // Its files are on the disk that goes.
-    nodes.kill_replica(STILL);
-}
-
-#[test]
 fn guest_goes_on_while_disk_of_writer_hangs() {
     let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let disk = Mount::ext4(LoopDevice::attach(folder.path(), 256 << 20, 512), folder.path());
@@ -86,6 +41,55 @@ fn guest_goes_on_while_disk_of_writer_hangs() {
     writer.process.terminate();
     nodes.assert_equal();
     nodes.kill_replica(0);
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn writes_acknowledged_before_replica_crash_are_resent() {
+        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let disk = Mount::ext4(LoopDevice::attach(folder.path(), 256 << 20, 512), folder.path());
+        let mut nodes = Nodes::start(&Plan::USUAL);
+        move_copies(&mut nodes, STILL, &disk);
+        let writer = nodes.serve(0, &[]);
+        nodes.await_in_sync(0);
+        // A frozen file system also stops the entry in the flight log, which comes before the acknowledgement.
+        nodes.drop_sums(0);
+        let load = Load::start(&writer.socket, new_model(&Plan::USUAL), Manner::usual(31));
+        load.await_progress(2000);
+
+        let mut turns = 0;
+        let mut most_answered = 0;
+        while turns < TURNS || most_answered < ANSWERED {
+            assert!(turns < TURNS_MAX, "no more than {most_answered} requests have ended while the disk held still");
+            turns += 1;
+            load.rest(true);
+            let (ended, frozen) = (load.ended(), Frozen::freeze(&disk.path));
+            load.rest(false);
+            thread::sleep(PEER_TIMEOUT_TIME / 2);
+            let (answered, status) = (load.ended() - ended, nodes.status(0));
+            // On a busy machine the peer timeout may have passed by now. The answers of such a turn do not count.
+            if status.in_sync == 3 {
+                most_answered = most_answered.max(answered);
+            }
+            // The replica confirms no flush while its disk hangs, and acknowledges only a limited number of writes.
+            nodes.await_out_of_sync(0, STILL);
+            load.await_progress(300);
+            nodes.signal_replica(STILL, Signal::KILL);
+            drop(frozen);
+            nodes.kill_replica(STILL);
+            load.await_progress(100);
+            nodes.start_replica(STILL);
+            nodes.await_in_sync(0);
+            load.await_progress(2000);
+        }
+        load.finish();
+        writer.process.terminate();
+        nodes.assert_equal();
+        // Its files are on the disk that goes.
+        nodes.kill_replica(STILL);
+    }
 }
 
 /// Puts the copies of a node on a disk.

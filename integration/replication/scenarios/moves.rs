@@ -41,39 +41,43 @@ fn move_says_that_a_writer_without_encryption_needs_its_copy() {
     assert!(refusal.contains("serve it on another node"), "{refusal}");
 }
 
-#[test]
-fn move_that_release_0_8_has_left_half_done_is_ended() {
-    let mut nodes = Nodes::start_with(&SPARE, &releases::Release::V0_8.program());
-    let writer = kill_move_midway(&mut nodes);
-    nodes.install(0, sealblk_program().as_ref());
-    // The new copy must not come into sync before the command runs.
-    nodes.stop_replica(3);
-    let mut writer = nodes.replace(0, writer);
-    // Only from its claim on does a process listen in the folder, by which the command names the disk.
-    writer.process.await_line("this node now serves the volume");
-    let mut moving = begin_move(&nodes);
-    moving.await_line("not in sync yet");
-    nodes.start_replica(3);
-    assert!(moving.await_end().success(), "{}", moving.said());
-    assert_eq!(members(&nodes), MOVED);
-    nodes.assert_equal_with(&[1, 3]);
-}
+mod tier_long {
+    use super::*;
 
-#[test]
-fn move_under_a_writer_of_release_0_8_compares_the_copies() {
-    let mut nodes = Nodes::start_with(&SPARE, &releases::Release::V0_8.program());
-    import(&nodes);
-    let _writer = nodes.serve(0, &PATIENT);
-    nodes.await_in_sync(0);
-    nodes.drop_sums(0);
-    nodes.install(0, sealblk_program().as_ref());
-    move_copy(&nodes).unwrap();
-    assert_eq!(members(&nodes), MOVED);
+    #[test]
+    fn move_that_release_0_8_has_left_half_done_is_ended() {
+        let mut nodes = Nodes::start_with(&SPARE, &releases::Release::V0_8.program());
+        let writer = kill_move_midway(&mut nodes);
+        nodes.install(0, sealblk_program().as_ref());
+        // The new copy must not come into sync before the command runs.
+        nodes.stop_replica(3);
+        let mut writer = nodes.replace(0, writer);
+        // Only from its claim on does a process listen in the folder, by which the command names the disk.
+        writer.process.await_line("this node now serves the volume");
+        let mut moving = begin_move(&nodes);
+        moving.await_line("not in sync yet");
+        nodes.start_replica(3);
+        assert!(moving.await_end().success(), "{}", moving.said());
+        assert_eq!(members(&nodes), MOVED);
+        nodes.assert_equal_with(&[1, 3]);
+    }
 
-    flip(&nodes.copy(0).join("data"), 0);
-    let refusal = nodes.volume(0, "move", &["node-b", &nodes.member(2)]).unwrap_err();
-    assert!(refusal.contains("the copies differ"), "{refusal}");
-    assert_eq!(members(&nodes).len(), 4);
+    #[test]
+    fn move_under_a_writer_of_release_0_8_compares_the_copies() {
+        let mut nodes = Nodes::start_with(&SPARE, &releases::Release::V0_8.program());
+        import(&nodes);
+        let _writer = nodes.serve(0, &PATIENT);
+        nodes.await_in_sync(0);
+        nodes.drop_sums(0);
+        nodes.install(0, sealblk_program().as_ref());
+        move_copy(&nodes).unwrap();
+        assert_eq!(members(&nodes), MOVED);
+
+        flip(&nodes.copy(0).join("data"), 0);
+        let refusal = nodes.volume(0, "move", &["node-b", &nodes.member(2)]).unwrap_err();
+        assert!(refusal.contains("the copies differ"), "{refusal}");
+        assert_eq!(members(&nodes).len(), 4);
+    }
 }
 
 /// Serves a disk with data, begins a slow move from node-c to node-d, and kills the command.

@@ -63,13 +63,17 @@ fn nodes_of_protocol_5_keep_and_serve_a_volume_with_a_name() {
     name_and_serve_elsewhere(nodes, writer);
 }
 
-#[test]
-fn last_release_keeps_and_serves_a_volume_with_a_name() {
-    let mut nodes = Nodes::start_with(&Plan::USUAL, &releases::program());
-    let writer = nodes.serve(0, &[]);
-    nodes.install(0, Path::new(sealblk_program()));
-    let writer = nodes.replace(0, writer);
-    name_and_serve_elsewhere(nodes, writer);
+mod tier_upgrade {
+    use super::*;
+
+    #[test]
+    fn last_release_keeps_and_serves_a_volume_with_a_name() {
+        let mut nodes = Nodes::start_with(&Plan::USUAL, &releases::program());
+        let writer = nodes.serve(0, &[]);
+        nodes.install(0, Path::new(sealblk_program()));
+        let writer = nodes.replace(0, writer);
+        name_and_serve_elsewhere(nodes, writer);
+    }
 }
 
 /// Has the writer on node 0 name the volume, and then serves the volume on node 1.

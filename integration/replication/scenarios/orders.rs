@@ -46,21 +46,6 @@ const ORDERS: [fn(&Cell<'_>); 8] = [status, snapshot, resize, set_failure_mode, 
 const HOME: usize = 0;
 
 #[test]
-fn every_order_reaches_an_idle_volume() {
-    give_all_orders(State::Idle);
-}
-
-#[test]
-fn every_order_reaches_a_served_volume() {
-    give_all_orders(State::Served);
-}
-
-#[test]
-fn every_order_reaches_a_mapped_volume() {
-    give_all_orders(State::Mapped);
-}
-
-#[test]
 fn disks_get_one_instant_by_an_order_from_another_host() {
     let site = start();
     let disks = ["first", "second"].map(|name| site.create(name, 16 * MIB));
@@ -342,33 +327,59 @@ fn certificate_without_the_key_orders_nothing() {
     guest.write(0, &[2; BLOCK]);
 }
 
-#[test]
-fn host_that_takes_no_orders_is_named_and_its_idle_disk_is_borrowed() {
-    let mut site = start();
-    let disk = site.create("vm", MIB);
-    site.install(HOME, &disk);
-    // This host runs no upkeep, and so has stored no address, like a host of release 0.7.0.
-    let writer = serve(&site, COMPUTE, &disk);
-    let mut guest = Guest::connect(&writer.socket);
-    guest.write(0, &[1; BLOCK]);
-    for words in ["snapshot vm@monday", "resize vm 2M", "set vm --iops 5", "scrub vm", "remove-member vm node-c"] {
-        let refusal = fail(&mut site.command_as_installed(HOME, &format!("volume {words}")));
-        assert!(refusal.contains(&format!("Node {} takes no orders from other hosts", name(COMPUTE))), "{refusal}");
-    }
-    let status = String::from_utf8(succeed(&mut site.command_as_installed(HOME, "volume status vm")).stdout).unwrap();
-    assert!(status.contains("takes no orders from other hosts"), "{status}");
-    drop(guest);
-    drop(writer);
+mod tier_system {
+    use super::*;
 
-    // A replica cannot extend the copy that a writer without a guest keeps open.
-    site.kill(1);
-    site.start_replica(1);
-    let writer = site.serve(1, &disk);
-    Guest::connect(&writer.socket).write(0, &[2; BLOCK]);
-    let mut status = site.command_as_installed(1, "volume status vm");
-    wait_until("no guest", || String::from_utf8(succeed(&mut status).stdout).unwrap().contains("none is connected"));
-    succeed(&mut site.command_as_installed(HOME, "volume resize vm 2M"));
-    assert_eq!(site.volumes()[0]["size_bytes"], 2 * MIB);
+    #[test]
+    fn every_order_reaches_a_served_volume() {
+        give_all_orders(State::Served);
+    }
+
+    #[test]
+    fn host_that_takes_no_orders_is_named_and_its_idle_disk_is_borrowed() {
+        let mut site = start();
+        let disk = site.create("vm", MIB);
+        site.install(HOME, &disk);
+        // This host runs no upkeep, and so has stored no address, like a host of release 0.7.0.
+        let writer = serve(&site, COMPUTE, &disk);
+        let mut guest = Guest::connect(&writer.socket);
+        guest.write(0, &[1; BLOCK]);
+        for words in ["snapshot vm@monday", "resize vm 2M", "set vm --iops 5", "scrub vm", "remove-member vm node-c"] {
+            let refusal = fail(&mut site.command_as_installed(HOME, &format!("volume {words}")));
+            assert!(refusal.contains(&format!("Node {} takes no orders from other hosts", name(COMPUTE))), "{refusal}");
+        }
+        let status =
+            String::from_utf8(succeed(&mut site.command_as_installed(HOME, "volume status vm")).stdout).unwrap();
+        assert!(status.contains("takes no orders from other hosts"), "{status}");
+        drop(guest);
+        drop(writer);
+
+        // A replica cannot extend the copy that a writer without a guest keeps open.
+        site.kill(1);
+        site.start_replica(1);
+        let writer = site.serve(1, &disk);
+        Guest::connect(&writer.socket).write(0, &[2; BLOCK]);
+        let mut status = site.command_as_installed(1, "volume status vm");
+        wait_until("no guest", || {
+            String::from_utf8(succeed(&mut status).stdout).unwrap().contains("none is connected")
+        });
+        succeed(&mut site.command_as_installed(HOME, "volume resize vm 2M"));
+        assert_eq!(site.volumes()[0]["size_bytes"], 2 * MIB);
+    }
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn every_order_reaches_an_idle_volume() {
+        give_all_orders(State::Idle);
+    }
+
+    #[test]
+    fn every_order_reaches_a_mapped_volume() {
+        give_all_orders(State::Mapped);
+    }
 }
 
 /// Starts a site with a wrapping key, and four hosts with replicas.

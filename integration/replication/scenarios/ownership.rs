@@ -302,27 +302,31 @@ fn guest_goes_on_after_its_new_process_has_lent_the_volume_unless_another_has_wr
     }
 }
 
-#[test]
-fn parallel_orders_take_turns_with_copies() {
-    let mut nodes = Nodes::start(&Plan { diskless: 1, size_bytes: 8 << 20, ..Plan::USUAL });
-    let take_and_delete = |nodes: &Nodes, on: &[usize]| {
-        for subcommand in ["snapshot", "delete-snapshot"] {
-            let command = |number: usize| nodes.image(on[number % on.len()], subcommand, &format!("s{number}"));
-            succeed_at_once((0..30).map(command));
-        }
-        let listed = nodes.volume(0, "snapshots", &[]).unwrap();
-        assert!(listed.starts_with("no snapshots\n"), "{listed}");
-    };
-    let writer = nodes.serve(0, &[]);
-    nodes.await_in_sync(0);
-    let mut guest = Guest::connect(&writer.socket);
-    guest.stay();
-    guest.write(0, &[1; BLOCK]);
-    take_and_delete(&nodes, &[0]);
-    drop(guest);
-    writer.process.terminate();
-    take_and_delete(&nodes, &[0, 1, 2, DISKLESS]);
-    assert_eq!(Guest::connect(&nodes.serve(1, &[]).socket).read(0, BLOCK), [1; BLOCK]);
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn parallel_orders_take_turns_with_copies() {
+        let mut nodes = Nodes::start(&Plan { diskless: 1, size_bytes: 8 << 20, ..Plan::USUAL });
+        let take_and_delete = |nodes: &Nodes, on: &[usize]| {
+            for subcommand in ["snapshot", "delete-snapshot"] {
+                let command = |number: usize| nodes.image(on[number % on.len()], subcommand, &format!("s{number}"));
+                succeed_at_once((0..30).map(command));
+            }
+            let listed = nodes.volume(0, "snapshots", &[]).unwrap();
+            assert!(listed.starts_with("no snapshots\n"), "{listed}");
+        };
+        let writer = nodes.serve(0, &[]);
+        nodes.await_in_sync(0);
+        let mut guest = Guest::connect(&writer.socket);
+        guest.stay();
+        guest.write(0, &[1; BLOCK]);
+        take_and_delete(&nodes, &[0]);
+        drop(guest);
+        writer.process.terminate();
+        take_and_delete(&nodes, &[0, 1, 2, DISKLESS]);
+        assert_eq!(Guest::connect(&nodes.serve(1, &[]).socket).read(0, BLOCK), [1; BLOCK]);
+    }
 }
 
 /// The node without a copy.

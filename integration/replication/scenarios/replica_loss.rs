@@ -31,28 +31,6 @@ fn killed_replica_returns_by_resync() {
 }
 
 #[test]
-fn replica_that_ends_in_order_does_not_cost_the_peer_timeout() {
-    repeat_if_late(|timing| {
-        let mut fixture = Fixture::with(&Plan::USUAL, 0, Manner::usual(12), &["--peer-timeout", "8s"]);
-        fixture.nodes.stop_replica(1);
-        fixture.await_gone(1, PAUSE_MAX, timing);
-        fixture.nodes.start_replica(1);
-        fixture.end();
-    });
-}
-
-#[test]
-fn stopped_replica_times_out_and_returns() {
-    repeat_if_late(|timing| {
-        let fixture = fixture(3);
-        fixture.nodes.signal_replica(2, Signal::STOP);
-        fixture.await_gone(2, PAUSE_MAX, timing);
-        fixture.nodes.signal_replica(2, Signal::CONT);
-        fixture.end();
-    });
-}
-
-#[test]
 fn partition_drops_copy_and_heals() {
     repeat_if_late(|timing| {
         let fixture = fixture(4);
@@ -65,17 +43,43 @@ fn partition_drops_copy_and_heals() {
     });
 }
 
-#[test]
-fn one_way_partition_drops_copy_and_heals() {
-    repeat_if_late(|timing| {
-        let fixture = fixture(5);
-        for (deaf, mute) in [(0, 1), (1, 0)] {
-            fixture.nodes.network.deafen(deaf, mute);
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn replica_that_ends_in_order_does_not_cost_the_peer_timeout() {
+        repeat_if_late(|timing| {
+            let mut fixture = Fixture::with(&Plan::USUAL, 0, Manner::usual(12), &["--peer-timeout", "8s"]);
+            fixture.nodes.stop_replica(1);
             fixture.await_gone(1, PAUSE_MAX, timing);
-            fixture.nodes.network.heal();
-            fixture.nodes.await_in_sync(0);
-            fixture.load.longest();
-        }
-        fixture.end();
-    });
+            fixture.nodes.start_replica(1);
+            fixture.end();
+        });
+    }
+
+    #[test]
+    fn stopped_replica_times_out_and_returns() {
+        repeat_if_late(|timing| {
+            let fixture = fixture(3);
+            fixture.nodes.signal_replica(2, Signal::STOP);
+            fixture.await_gone(2, PAUSE_MAX, timing);
+            fixture.nodes.signal_replica(2, Signal::CONT);
+            fixture.end();
+        });
+    }
+
+    #[test]
+    fn one_way_partition_drops_copy_and_heals() {
+        repeat_if_late(|timing| {
+            let fixture = fixture(5);
+            for (deaf, mute) in [(0, 1), (1, 0)] {
+                fixture.nodes.network.deafen(deaf, mute);
+                fixture.await_gone(1, PAUSE_MAX, timing);
+                fixture.nodes.network.heal();
+                fixture.nodes.await_in_sync(0);
+                fixture.load.longest();
+            }
+            fixture.end();
+        });
+    }
 }

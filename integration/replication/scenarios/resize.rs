@@ -185,50 +185,54 @@ fn growth_whose_stored_size_is_lost_is_completed_by_the_recovery() {
     assert!(Guest::connect(&writer.socket).read(0, BLOCK) == pattern(1, BLOCK));
 }
 
-#[test]
-fn last_release_keeps_a_volume_from_larger_regions_and_serves_one_that_has_them() {
-    let mut nodes = Nodes::start(&Plan::USUAL);
-    write_first_block(&mut nodes, 0, 1);
-    nodes.restart_with_program(2, &releases::program());
-    let error = fail(&mut nodes.resize(0, &LARGE.to_string()));
-    assert!(error.contains("until sealblk on node node-c is upgraded"), "{error}");
-    assert_eq!(nodes.view().size_bytes, OLD);
+mod tier_upgrade {
+    use super::*;
 
-    nodes.restart_with_program(2, Path::new(sealblk_program()));
-    succeed(&mut nodes.resize(0, &LARGE.to_string()));
-    for node in 0..3 {
-        nodes.restart_with_program(node, &releases::program());
+    #[test]
+    fn last_release_keeps_a_volume_from_larger_regions_and_serves_one_that_has_them() {
+        let mut nodes = Nodes::start(&Plan::USUAL);
+        write_first_block(&mut nodes, 0, 1);
+        nodes.restart_with_program(2, &releases::program());
+        let error = fail(&mut nodes.resize(0, &LARGE.to_string()));
+        assert!(error.contains("until sealblk on node node-c is upgraded"), "{error}");
+        assert_eq!(nodes.view().size_bytes, OLD);
+
+        nodes.restart_with_program(2, Path::new(sealblk_program()));
+        succeed(&mut nodes.resize(0, &LARGE.to_string()));
+        for node in 0..3 {
+            nodes.restart_with_program(node, &releases::program());
+        }
+        let writer = nodes.serve(1, &[]);
+        nodes.await_in_sync(1);
+        let mut guest = Guest::connect(&writer.socket);
+        assert_eq!(capacity(&guest), LARGE);
+        assert!(guest.read(0, BLOCK) == pattern(1, BLOCK));
+        guest.write(LARGE - BLOCK as u64, &pattern(2, BLOCK));
+        drop(guest);
+        writer.process.terminate();
+        nodes.assert_equal();
     }
-    let writer = nodes.serve(1, &[]);
-    nodes.await_in_sync(1);
-    let mut guest = Guest::connect(&writer.socket);
-    assert_eq!(capacity(&guest), LARGE);
-    assert!(guest.read(0, BLOCK) == pattern(1, BLOCK));
-    guest.write(LARGE - BLOCK as u64, &pattern(2, BLOCK));
-    drop(guest);
-    writer.process.terminate();
-    nodes.assert_equal();
-}
 
-#[test]
-fn salvage_of_a_copy_that_has_missed_larger_regions_waits_for_the_upgrade_of_the_last_release() {
-    let mut nodes = Nodes::start(&Plan::USUAL);
-    write_first_block(&mut nodes, 0, 1);
-    nodes.stop_replica(2);
-    let writer = nodes.serve(0, &[]);
-    Guest::connect(&writer.socket).write(BLOCK as u64, &pattern(2, BLOCK));
-    writer.process.terminate();
-    succeed(&mut nodes.resize(0, &LARGE.to_string()));
-    nodes.start_replica(2);
-    nodes.restart_with_program(2, &releases::program());
-    (0..2).for_each(|node| nodes.stop_replica(node));
-    let error = nodes.recover(0, "salvage").unwrap_err();
-    assert!(error.contains("until sealblk on node node-c is upgraded"), "{error}");
+    #[test]
+    fn salvage_of_a_copy_that_has_missed_larger_regions_waits_for_the_upgrade_of_the_last_release() {
+        let mut nodes = Nodes::start(&Plan::USUAL);
+        write_first_block(&mut nodes, 0, 1);
+        nodes.stop_replica(2);
+        let writer = nodes.serve(0, &[]);
+        Guest::connect(&writer.socket).write(BLOCK as u64, &pattern(2, BLOCK));
+        writer.process.terminate();
+        succeed(&mut nodes.resize(0, &LARGE.to_string()));
+        nodes.start_replica(2);
+        nodes.restart_with_program(2, &releases::program());
+        (0..2).for_each(|node| nodes.stop_replica(node));
+        let error = nodes.recover(0, "salvage").unwrap_err();
+        assert!(error.contains("until sealblk on node node-c is upgraded"), "{error}");
 
-    nodes.restart_with_program(2, Path::new(sealblk_program()));
-    nodes.recover(0, "salvage").unwrap();
-    let writer = nodes.serve(2, &[]);
-    assert!(Guest::connect(&writer.socket).read(0, BLOCK) == pattern(1, BLOCK));
+        nodes.restart_with_program(2, Path::new(sealblk_program()));
+        nodes.recover(0, "salvage").unwrap();
+        let writer = nodes.serve(2, &[]);
+        assert!(Guest::connect(&writer.socket).read(0, BLOCK) == pattern(1, BLOCK));
+    }
 }
 
 fn write_first_block(nodes: &mut Nodes, node: usize, seed: u64) {

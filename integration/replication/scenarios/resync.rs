@@ -71,26 +71,30 @@ fn resync_sends_only_written_regions() {
     fixture.end();
 }
 
-#[test]
-fn resync_sends_holes_as_holes() {
-    let mut fixture = Fixture::new();
-    // Little in every region of a thin volume.
-    let sent = fixture.sent_after(|guest| {
-        for region in 0..16 {
-            guest.write(region * 4 * MIB + MIB, &pattern(region, 64 << 10));
-        }
-    });
-    // A piece of 256 KiB is sent as a whole unless all of it is zeros.
-    assert!((MIB..5 * MIB).contains(&sent), "{sent} bytes were sent for 1 MiB in 16 pieces");
+mod tier_system {
+    use super::*;
 
-    // Space that was in use and is freed.
-    fixture.guest.write(16 * MIB, &pattern(3, 16 << 20));
-    let sent = fixture.sent_after(|guest| {
-        let sectors = (16 * MIB / 512) as u32;
-        assert_eq!(guest.ranges(WRITE_ZEROES, &[(16 * MIB / 512, sectors, 1)]), OK);
-    });
-    assert!(sent < MIB, "{sent} bytes were sent for a hole of 16 MiB");
-    fixture.end();
+    #[test]
+    fn resync_sends_holes_as_holes() {
+        let mut fixture = Fixture::new();
+        // Little in every region of a thin volume.
+        let sent = fixture.sent_after(|guest| {
+            for region in 0..16 {
+                guest.write(region * 4 * MIB + MIB, &pattern(region, 64 << 10));
+            }
+        });
+        // A piece of 256 KiB is sent as a whole unless all of it is zeros.
+        assert!((MIB..5 * MIB).contains(&sent), "{sent} bytes were sent for 1 MiB in 16 pieces");
+
+        // Space that was in use and is freed.
+        fixture.guest.write(16 * MIB, &pattern(3, 16 << 20));
+        let sent = fixture.sent_after(|guest| {
+            let sectors = (16 * MIB / 512) as u32;
+            assert_eq!(guest.ranges(WRITE_ZEROES, &[(16 * MIB / 512, sectors, 1)]), OK);
+        });
+        assert!(sent < MIB, "{sent} bytes were sent for a hole of 16 MiB");
+        fixture.end();
+    }
 }
 
 const MIB: u64 = 1 << 20;

@@ -376,49 +376,53 @@ fn copy_that_boots_late_saves_the_flushed_write_that_a_rollback_has_taken_from_t
     assert!(saved.starts_with(format!("sealblk: offset={AT} len=4096 ").as_bytes()) && saved[512..] == flushed);
 }
 
-#[test]
-fn disk_of_the_last_release_gets_sums_under_its_guest_and_goes_back_without_them() {
-    let before = releases::program();
-    let mut nodes = Nodes::start_with(&Plan::USUAL, &before);
-    let mut writer = nodes.serve(0, &PATIENT);
-    nodes.await_in_sync(0);
-    nodes.drop_sums(0);
-    let load = Load::start(&writer.socket, Model::new(FILLED / BLOCK), Manner::usual(3));
-    let has_sums = |nodes: &Nodes, node| nodes.copy(node).join("data.zones").exists();
-    let upgrade = |nodes: &mut Nodes, node| {
-        nodes.restart_with_program(node, support::paths::sealblk_program().as_ref());
-        load.await_progress(100);
-    };
-    upgrade(&mut nodes, 0);
-    writer = nodes.replace(0, writer).serving();
-    upgrade(&mut nodes, 1);
-    nodes.await_in_sync(0);
-    assert!(!integrity(&nodes).sums && !has_sums(&nodes, 0));
+mod tier_upgrade {
+    use super::*;
 
-    nodes.volume(0, "set", &["--sums", "on"]).unwrap();
-    wait_until("the sums of all nodes", || (0..3).all(|node| has_sums(&nodes, node)));
-    load.await_progress(100);
-    upgrade(&mut nodes, 2);
-    nodes.await_in_sync(0);
-    wait_until("sums for all data", || has_sums(&nodes, 2) && integrity(&nodes).unchecked_bytes == Some(0));
-    nodes.volume(0, "scrub", &[]).unwrap();
-    assert_eq!(integrity(&nodes).healed_blocks, 0);
-
-    nodes.drop_sums(0);
-    assert!((0..3).all(|node| !has_sums(&nodes, node)));
-    for node in 0..3 {
-        nodes.restart_with_program(node, &before);
+    #[test]
+    fn disk_of_the_last_release_gets_sums_under_its_guest_and_goes_back_without_them() {
+        let before = releases::program();
+        let mut nodes = Nodes::start_with(&Plan::USUAL, &before);
+        let mut writer = nodes.serve(0, &PATIENT);
         nodes.await_in_sync(0);
+        nodes.drop_sums(0);
+        let load = Load::start(&writer.socket, Model::new(FILLED / BLOCK), Manner::usual(3));
+        let has_sums = |nodes: &Nodes, node| nodes.copy(node).join("data.zones").exists();
+        let upgrade = |nodes: &mut Nodes, node| {
+            nodes.restart_with_program(node, support::paths::sealblk_program().as_ref());
+            load.await_progress(100);
+        };
+        upgrade(&mut nodes, 0);
+        writer = nodes.replace(0, writer).serving();
+        upgrade(&mut nodes, 1);
+        nodes.await_in_sync(0);
+        assert!(!integrity(&nodes).sums && !has_sums(&nodes, 0));
+
+        nodes.volume(0, "set", &["--sums", "on"]).unwrap();
+        wait_until("the sums of all nodes", || (0..3).all(|node| has_sums(&nodes, node)));
+        load.await_progress(100);
+        upgrade(&mut nodes, 2);
+        nodes.await_in_sync(0);
+        wait_until("sums for all data", || has_sums(&nodes, 2) && integrity(&nodes).unchecked_bytes == Some(0));
+        nodes.volume(0, "scrub", &[]).unwrap();
+        assert_eq!(integrity(&nodes).healed_blocks, 0);
+
+        nodes.drop_sums(0);
+        assert!((0..3).all(|node| !has_sums(&nodes, node)));
+        for node in 0..3 {
+            nodes.restart_with_program(node, &before);
+            nodes.await_in_sync(0);
+        }
+        let writer = nodes.replace(0, writer).serving();
+        nodes.await_in_sync(0);
+        load.await_progress(100);
+        load.finish();
+        // On a slow machine a copy may have timed out meanwhile. A failure shows the log of the last writer.
+        nodes.await_in_sync(0);
+        eprintln!("{}", writer.process.said());
+        writer.process.terminate();
+        nodes.assert_equal();
     }
-    let writer = nodes.replace(0, writer).serving();
-    nodes.await_in_sync(0);
-    load.await_progress(100);
-    load.finish();
-    // On a slow machine a copy may have timed out meanwhile. A failure shows the log of the last writer.
-    nodes.await_in_sync(0);
-    eprintln!("{}", writer.process.said());
-    writer.process.terminate();
-    nodes.assert_equal();
 }
 
 const FILLED: usize = 4 * MIB;

@@ -44,27 +44,31 @@ fn replica_uses_io_uring_in_its_sandbox() {
     assert!(replica.said().contains("io-uring engine"), "{}", replica.said());
 }
 
-/// The sandbox must not keep a writer from it: the guest's writes would wait for ever.
-#[test]
-fn view_is_stored_after_its_folder_was_mounted_again() {
-    let mut nodes = Nodes::start(&Plan::USUAL);
-    let (views, disks) = (nodes.path("views"), ["one", "other"].map(|disk| nodes.path(disk)));
-    let copy = |to| run(Command::new("cp").arg("-a").arg(&views).arg(to));
-    copy(&disks[0]);
-    let mounted = BindMount::mount(&disks[0], &views);
-    let writer = nodes.serve(0, &[]);
-    nodes.await_in_sync(0);
-    copy(&disks[1]);
-    drop(mounted);
-    let _mounted = BindMount::mount(&disks[1], &views);
-    let load = Load::start(&writer.socket, Model::new(Plan::USUAL.size_bytes as usize / BLOCK), Manner::usual(2));
-    nodes.kill_replica(1);
-    nodes.await_out_of_sync(0, 1);
-    load.await_progress(100);
-    nodes.start_replica(1);
-    nodes.await_in_sync(0);
-    load.finish();
-    assert_confined(writer.process.pid());
-    writer.process.terminate();
-    nodes.assert_equal();
+mod tier_system {
+    use super::*;
+
+    /// The sandbox must not keep a writer from it: the guest's writes would wait for ever.
+    #[test]
+    fn view_is_stored_after_its_folder_was_mounted_again() {
+        let mut nodes = Nodes::start(&Plan::USUAL);
+        let (views, disks) = (nodes.path("views"), ["one", "other"].map(|disk| nodes.path(disk)));
+        let copy = |to| run(Command::new("cp").arg("-a").arg(&views).arg(to));
+        copy(&disks[0]);
+        let mounted = BindMount::mount(&disks[0], &views);
+        let writer = nodes.serve(0, &[]);
+        nodes.await_in_sync(0);
+        copy(&disks[1]);
+        drop(mounted);
+        let _mounted = BindMount::mount(&disks[1], &views);
+        let load = Load::start(&writer.socket, Model::new(Plan::USUAL.size_bytes as usize / BLOCK), Manner::usual(2));
+        nodes.kill_replica(1);
+        nodes.await_out_of_sync(0, 1);
+        load.await_progress(100);
+        nodes.start_replica(1);
+        nodes.await_in_sync(0);
+        load.finish();
+        assert_confined(writer.process.pid());
+        writer.process.terminate();
+        nodes.assert_equal();
+    }
 }

@@ -308,41 +308,6 @@ fn guest_with_unflushed_writes_on_its_only_copy_goes_on_after_a_kill_and_a_claim
 }
 
 #[test]
-fn guest_with_unflushed_writes_goes_on_after_its_writer_was_away_until_the_replicas_closed_their_copies() {
-    let mut nodes = Nodes::start(&Plan { diskless: 1, ..Plan::USUAL });
-    let writer = nodes.serve(WITHOUT_COPY, &[]);
-    let mut guest = Guest::connect_as(&writer.socket, Options::CLOUD_HYPERVISOR);
-    guest.flush();
-    guest.write(0, &pattern(1, BYTES));
-    drop(writer);
-    (0..WITHOUT_COPY).for_each(|node| nodes.replica(node).await_line(": closed"));
-    let writer = nodes.serve(WITHOUT_COPY, &[]);
-    guest.reconnect(&writer.socket);
-    assert!(guest.read(0, BYTES) == pattern(1, BYTES));
-}
-
-#[test]
-fn seal_that_a_replica_of_the_last_release_has_left_vouches_for_no_write() {
-    for first_node in [0, 1] {
-        let mut nodes = Nodes::start(&Plan { nodes: 1, diskless: 1, ..Plan::USUAL });
-        nodes.serve(0, &[]).process.terminate();
-        nodes.restart_with_program(0, &releases::program());
-        let writer = nodes.serve(1, &[]);
-        let mut guest = Guest::connect_as(&writer.socket, Options::CLOUD_HYPERVISOR);
-        guest.flush();
-        guest.write(0, &pattern(1, BYTES));
-        drop(writer);
-        nodes.kill_replica(0);
-        nodes.install(0, sealblk_program().as_ref());
-        nodes.start_replica(0);
-        nodes.serve(first_node, &[]).process.terminate();
-        let mut writer = nodes.serve(1, &[]);
-        assert!(catch_unwind(AssertUnwindSafe(|| guest.reconnect(&writer.socket))).is_err(), "the guest goes on");
-        writer.process.await_line("unflushed writes of this virtual machine may be lost");
-    }
-}
-
-#[test]
 fn snapshot_of_a_guest_that_was_paused_without_its_copies_does_not_pass_for_its_later_writes() {
     let mut nodes = Nodes::start(&Plan::USUAL);
     let (writer, mut guest) = serve_guest(&mut nodes);
@@ -410,40 +375,84 @@ fn disconnected_guest_goes_on_after_readers_of_its_process_but_not_after_a_write
     assert_cannot_arrive(&mut guest, nodes.serve(0, &[]));
 }
 
-#[test]
-fn guest_goes_to_the_last_release_and_back_and_notices_its_writes() {
-    let released = releases::program();
-    let mut nodes = Nodes::start(&Plan::USUAL);
-    let (mut writer, mut guest) = serve_guest(&mut nodes);
-    for is_saved in [false, true] {
-        for program in [released.as_path(), sealblk_program().as_ref()] {
-            if is_saved {
-                guest.stop_queue(0);
-            }
+mod tier_upgrade {
+    use super::*;
+
+    #[test]
+    fn seal_that_a_replica_of_the_last_release_has_left_vouches_for_no_write() {
+        for first_node in [0, 1] {
+            let mut nodes = Nodes::start(&Plan { nodes: 1, diskless: 1, ..Plan::USUAL });
+            nodes.serve(0, &[]).process.terminate();
+            nodes.restart_with_program(0, &releases::program());
+            let writer = nodes.serve(1, &[]);
+            let mut guest = Guest::connect_as(&writer.socket, Options::CLOUD_HYPERVISOR);
+            guest.flush();
+            guest.write(0, &pattern(1, BYTES));
             drop(writer);
-            nodes.install(0, program);
-            writer = nodes.serve(0, &[]);
-            if is_saved {
-                guest.migrate(&writer.socket)
-            } else {
-                guest.reconnect(&writer.socket)
-            }
-            // The last release cannot tell the end of a resync from a write, and would refuse a guest that was saved before it.
-            nodes.await_in_sync(0);
-            assert_goes_on(&mut guest);
+            nodes.kill_replica(0);
+            nodes.install(0, sealblk_program().as_ref());
+            nodes.start_replica(0);
+            nodes.serve(first_node, &[]).process.terminate();
+            let mut writer = nodes.serve(1, &[]);
+            assert!(catch_unwind(AssertUnwindSafe(|| guest.reconnect(&writer.socket))).is_err(), "the guest goes on");
+            writer.process.await_line("unflushed writes of this virtual machine may be lost");
         }
     }
-    guest.stop_queue(0);
-    // After a repair, the view itself lists the guest's ticket.
-    nodes.await_in_sync(0);
-    rot::flip(&nodes.copy(1).join("data"), 100);
-    nodes.volume(0, "scrub", &["--repair"]).unwrap();
-    drop(writer);
-    nodes.install(0, &released);
-    let writer = nodes.serve(0, &[]);
-    Guest::connect(&writer.socket).write(0, &pattern(3, BYTES));
-    drop(writer);
-    assert_cannot_arrive(&mut guest, nodes.serve(1, &[]));
+
+    #[test]
+    fn guest_goes_to_the_last_release_and_back_and_notices_its_writes() {
+        let released = releases::program();
+        let mut nodes = Nodes::start(&Plan::USUAL);
+        let (mut writer, mut guest) = serve_guest(&mut nodes);
+        for is_saved in [false, true] {
+            for program in [released.as_path(), sealblk_program().as_ref()] {
+                if is_saved {
+                    guest.stop_queue(0);
+                }
+                drop(writer);
+                nodes.install(0, program);
+                writer = nodes.serve(0, &[]);
+                if is_saved {
+                    guest.migrate(&writer.socket)
+                } else {
+                    guest.reconnect(&writer.socket)
+                }
+                // The last release cannot tell the end of a resync from a write, and would refuse a guest that was
+                // saved before it.
+                nodes.await_in_sync(0);
+                assert_goes_on(&mut guest);
+            }
+        }
+        guest.stop_queue(0);
+        // After a repair, the view itself lists the guest's ticket.
+        nodes.await_in_sync(0);
+        rot::flip(&nodes.copy(1).join("data"), 100);
+        nodes.volume(0, "scrub", &["--repair"]).unwrap();
+        drop(writer);
+        nodes.install(0, &released);
+        let writer = nodes.serve(0, &[]);
+        Guest::connect(&writer.socket).write(0, &pattern(3, BYTES));
+        drop(writer);
+        assert_cannot_arrive(&mut guest, nodes.serve(1, &[]));
+    }
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn guest_with_unflushed_writes_goes_on_after_its_writer_was_away_until_the_replicas_closed_their_copies() {
+        let mut nodes = Nodes::start(&Plan { diskless: 1, ..Plan::USUAL });
+        let writer = nodes.serve(WITHOUT_COPY, &[]);
+        let mut guest = Guest::connect_as(&writer.socket, Options::CLOUD_HYPERVISOR);
+        guest.flush();
+        guest.write(0, &pattern(1, BYTES));
+        drop(writer);
+        (0..WITHOUT_COPY).for_each(|node| nodes.replica(node).await_line(": closed"));
+        let writer = nodes.serve(WITHOUT_COPY, &[]);
+        guest.reconnect(&writer.socket);
+        assert!(guest.read(0, BYTES) == pattern(1, BYTES));
+    }
 }
 
 /// Serves the volume on node 0 to a guest that has just written.

@@ -82,82 +82,6 @@ fn copies_are_backed_up_on_any_node_and_restored_into_new_copies() {
 }
 
 #[test]
-fn backup_of_a_disk_or_its_clone_after_a_repair_has_the_repaired_bytes() {
-    let mut nodes = Nodes::start(&Plan { diskless: 0, ..PLAN });
-    let id = nodes.id();
-    fs::create_dir(nodes.path("target")).unwrap();
-    let writer = nodes.serve(0, &[]);
-    nodes.await_in_sync(0);
-    nodes.drop_sums(0);
-    let content = pattern(1, 16 * MIB);
-    let mut guest = Guest::connect(&writer.socket);
-    guest.write(0, &content);
-    guest.flush();
-    let data = fs::OpenOptions::new().write(true).open(nodes.copy(0).join("data")).unwrap();
-    data.write_all_at(b"rot", 5 * MIB as u64).unwrap();
-    data.sync_all().unwrap();
-    nodes.volume(0, "snapshot", &["golden"]).unwrap();
-    fs::write(nodes.path("clone-key"), pattern(7, 64)).unwrap();
-    let members = format!("--member {} --member {}", nodes.member(0), nodes.member(1));
-    let words = format!("clone {id}@golden clone --source-key file:key --key file:clone-key {members}");
-    let said = String::from_utf8(succeed(&mut nodes.with_view(0, &words)).stdout).unwrap();
-    let disks = [
-        format!("{id} target --key file:key"),
-        format!("{} target --key file:clone-key", said.split(' ').nth(2).unwrap()),
-    ];
-    for disk in &disks {
-        succeed(&mut nodes.backup(0, &format!("create {disk}")));
-    }
-
-    succeed(&mut nodes.verify(0, &["--repair"]));
-    let in_folder = |words: String| {
-        succeed(Command::new(sealblk_program()).args(words.split(' ')).current_dir(nodes.path(""))).stdout
-    };
-    for (disk, key) in disks.iter().zip(["key", "clone-key"]) {
-        assert_eq!([(); 2].map(|()| read_kib(&mut nodes.backup(0, &format!("create {disk}")))), [16 << 10, 0]);
-        in_folder(format!("backup restore {disk} --dir with-{key}"));
-        assert!(in_folder(format!("volume export with-{key} - --key file:{key}")) == content);
-    }
-}
-
-#[test]
-fn restore_waits_through_a_restart_of_all_replicas() {
-    let mut nodes = Nodes::start(&Plan { size_bytes: 64 << 20, ..PLAN });
-    let id = nodes.id();
-    fs::create_dir(nodes.path("target")).unwrap();
-    let content = pattern(1, 64 * MIB);
-    let writer = nodes.serve(0, &[]);
-    nodes.await_in_sync(0);
-    Guest::connect(&writer.socket).write(0, &content);
-    succeed(&mut nodes.backup(0, &format!("create {id} target --key file:key")));
-
-    let members = [0, 1, 2].map(|node| format!("--member {}", nodes.member(node))).join(" ");
-    let restore = format!("restore {id} target --key file:key --no-service --name restored {members}");
-    let mut process = Process::start("restore", &nodes.path(""), &mut nodes.backup(DISKLESS, &restore));
-    let journal = || {
-        succeed(Command::new("find").arg(nodes.path("")).args([
-            "-name",
-            ".restored.restoring",
-            "-exec",
-            "cat",
-            "{}",
-            "+",
-        ]))
-    };
-    let record = || serde_json::from_slice::<Value>(&journal().stdout).unwrap_or_default();
-    while record()["done_offset"].as_u64().unwrap_or(0) == 0 {
-        assert!(process.is_running(), "the restore has ended too soon");
-    }
-    let restored = record()["volume"].as_str().unwrap().to_owned();
-    (0..2).for_each(|node| nodes.kill_replica(node));
-    process.await_line("the restore waits for the copies");
-    nodes.kill_replica(2);
-    (0..3).for_each(|node| nodes.start_replica(node));
-    assert!(process.await_end().success());
-    assert!(succeed(&mut nodes.with_view(2, &format!("export {restored} - --key file:key"))).stdout == content);
-}
-
-#[test]
 fn restore_that_is_interrupted_while_it_makes_its_copies_names_the_ways_on() {
     let mut nodes = Nodes::start(&Plan { diskless: 0, ..PLAN });
     let id = nodes.id();
@@ -182,4 +106,88 @@ fn restore_that_is_interrupted_while_it_makes_its_copies_names_the_ways_on() {
     let restored = said.split_whitespace().last().unwrap();
     let ways_on = format!("again to go on, or give up with `sealblk volume delete {restored}`");
     assert!(process.said().contains(&ways_on), "{}", process.said());
+}
+
+mod tier_system {
+    use super::*;
+
+    #[test]
+    fn backup_of_a_disk_or_its_clone_after_a_repair_has_the_repaired_bytes() {
+        let mut nodes = Nodes::start(&Plan { diskless: 0, ..PLAN });
+        let id = nodes.id();
+        fs::create_dir(nodes.path("target")).unwrap();
+        let writer = nodes.serve(0, &[]);
+        nodes.await_in_sync(0);
+        nodes.drop_sums(0);
+        let content = pattern(1, 16 * MIB);
+        let mut guest = Guest::connect(&writer.socket);
+        guest.write(0, &content);
+        guest.flush();
+        let data = fs::OpenOptions::new().write(true).open(nodes.copy(0).join("data")).unwrap();
+        data.write_all_at(b"rot", 5 * MIB as u64).unwrap();
+        data.sync_all().unwrap();
+        nodes.volume(0, "snapshot", &["golden"]).unwrap();
+        fs::write(nodes.path("clone-key"), pattern(7, 64)).unwrap();
+        let members = format!("--member {} --member {}", nodes.member(0), nodes.member(1));
+        let words = format!("clone {id}@golden clone --source-key file:key --key file:clone-key {members}");
+        let said = String::from_utf8(succeed(&mut nodes.with_view(0, &words)).stdout).unwrap();
+        let disks = [
+            format!("{id} target --key file:key"),
+            format!("{} target --key file:clone-key", said.split(' ').nth(2).unwrap()),
+        ];
+        for disk in &disks {
+            succeed(&mut nodes.backup(0, &format!("create {disk}")));
+        }
+
+        succeed(&mut nodes.verify(0, &["--repair"]));
+        let in_folder = |words: String| {
+            succeed(Command::new(sealblk_program()).args(words.split(' ')).current_dir(nodes.path(""))).stdout
+        };
+        for (disk, key) in disks.iter().zip(["key", "clone-key"]) {
+            assert_eq!([(); 2].map(|()| read_kib(&mut nodes.backup(0, &format!("create {disk}")))), [16 << 10, 0]);
+            in_folder(format!("backup restore {disk} --dir with-{key}"));
+            assert!(in_folder(format!("volume export with-{key} - --key file:{key}")) == content);
+        }
+    }
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn restore_waits_through_a_restart_of_all_replicas() {
+        let mut nodes = Nodes::start(&Plan { size_bytes: 64 << 20, ..PLAN });
+        let id = nodes.id();
+        fs::create_dir(nodes.path("target")).unwrap();
+        let content = pattern(1, 64 * MIB);
+        let writer = nodes.serve(0, &[]);
+        nodes.await_in_sync(0);
+        Guest::connect(&writer.socket).write(0, &content);
+        succeed(&mut nodes.backup(0, &format!("create {id} target --key file:key")));
+
+        let members = [0, 1, 2].map(|node| format!("--member {}", nodes.member(node))).join(" ");
+        let restore = format!("restore {id} target --key file:key --no-service --name restored {members}");
+        let mut process = Process::start("restore", &nodes.path(""), &mut nodes.backup(DISKLESS, &restore));
+        let journal = || {
+            succeed(Command::new("find").arg(nodes.path("")).args([
+                "-name",
+                ".restored.restoring",
+                "-exec",
+                "cat",
+                "{}",
+                "+",
+            ]))
+        };
+        let record = || serde_json::from_slice::<Value>(&journal().stdout).unwrap_or_default();
+        while record()["done_offset"].as_u64().unwrap_or(0) == 0 {
+            assert!(process.is_running(), "the restore has ended too soon");
+        }
+        let restored = record()["volume"].as_str().unwrap().to_owned();
+        (0..2).for_each(|node| nodes.kill_replica(node));
+        process.await_line("the restore waits for the copies");
+        nodes.kill_replica(2);
+        (0..3).for_each(|node| nodes.start_replica(node));
+        assert!(process.await_end().success());
+        assert!(succeed(&mut nodes.with_view(2, &format!("export {restored} - --key file:key"))).stdout == content);
+    }
 }

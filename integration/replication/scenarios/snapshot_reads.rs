@@ -81,142 +81,146 @@ fn snapshot_is_read_on_any_node_while_guest_writes_and_others_are_merged() {
     servers.into_iter().for_each(|server| server.process.terminate());
 }
 
-#[test]
-fn reader_goes_on_with_another_copy_when_a_replica_dies_or_hangs() {
-    let mut scene = Scene::new();
-    let paused = PausedExport::begin(&mut scene.export(DISKLESS, "-"));
-    let server = scene.serve(DISKLESS);
-    let mut reader = Guest::connect(&server.socket);
-    scene.nodes.kill_replica(0);
-    assert!(reader.read(0, MIB) == scene.monday[..MIB]);
-    scene.nodes.signal_replica(1, Signal::STOP);
-    let exported = paused.finish();
-    exported.assert_is(&scene.monday);
-    assert!(exported.log.contains("node node-a no longer serves it"), "{}", exported.log);
-    assert!(reader.read(MIB as u64, MIB) == scene.monday[MIB..2 * MIB]);
+mod tier_system {
+    use super::*;
 
-    // A node with a copy needs no replica.
-    scene.nodes.kill_replica(1);
-    scene.nodes.kill_replica(2);
-    assert!(succeed(&mut scene.export(0, "-")).stdout == scene.monday);
-    assert!(fail(&mut scene.export(DISKLESS, "-")).contains("no node with a copy in sync"));
-    // The reader waits for one that restarts.
-    let request = Request::read(0, 4096);
-    let pending = reader.submit(0, &request, &Layout::usual(&request));
-    reader.kick(0);
-    scene.nodes.start_replica(0);
-    let reply = reader.finish(&pending);
-    assert!(reply.status == OK && reply.data == scene.monday[..4096]);
-}
+    #[test]
+    fn reader_goes_on_with_another_copy_when_a_replica_dies_or_hangs() {
+        let mut scene = Scene::new();
+        let paused = PausedExport::begin(&mut scene.export(DISKLESS, "-"));
+        let server = scene.serve(DISKLESS);
+        let mut reader = Guest::connect(&server.socket);
+        scene.nodes.kill_replica(0);
+        assert!(reader.read(0, MIB) == scene.monday[..MIB]);
+        scene.nodes.signal_replica(1, Signal::STOP);
+        let exported = paused.finish();
+        exported.assert_is(&scene.monday);
+        assert!(exported.log.contains("node node-a no longer serves it"), "{}", exported.log);
+        assert!(reader.read(MIB as u64, MIB) == scene.monday[MIB..2 * MIB]);
 
-#[test]
-fn copy_that_is_behind_serves_no_snapshot() {
-    let mut scene = Scene::new();
-    scene.nodes.kill_replica(1);
-    scene.guest.write(0, &[1; 4096]);
-    scene.nodes.await_out_of_sync(0, 1);
-    scene.nodes.volume(0, "snapshot", &["tuesday"]).unwrap();
-    let tuesday = scene.guest.read(0, 16 * MIB);
-    let export = |nodes: &Nodes| nodes.at_snapshot(1, "export", "tuesday", &["-", "--key", "file:key"]);
-    assert!(succeed(&mut export(&scene.nodes)).stdout == tuesday);
-
-    let Scene { guest, writer, mut nodes, monday } = scene;
-    drop(guest);
-    writer.process.terminate();
-    nodes.kill_replica(0);
-    nodes.kill_replica(2);
-    nodes.start_replica(1);
-    let error = fail(&mut export(&nodes));
-    assert!(error.contains("no copy in sync can serve snapshot tuesday"), "{error}");
-
-    // Without a view it is a backup, which is read as it is.
-    succeed(Command::new("cp").arg("--archive").arg(nodes.copy(1)).arg(nodes.path("backup")));
-    nodes.volume_at(1, "backup@monday".as_ref(), "export", &["image", "--key", "file:key"]).unwrap();
-    assert!(fs::read(nodes.path("image")).unwrap() == monday);
-}
-
-#[test]
-fn deletion_ends_readers_on_all_nodes_without_wrong_data() {
-    let mut scene = Scene::new();
-    let paused = [0, 1, DISKLESS].map(|node| PausedExport::begin(&mut scene.export(node, "-")));
-    let mut server = scene.serve(DISKLESS);
-    let mut reader = Guest::connect(&server.socket);
-    scene.nodes.volume(0, "delete-snapshot", &["monday", "--wait"]).unwrap();
-    assert!(fail(&mut scene.export(DISKLESS, "-")).contains("has no snapshot monday"));
-    scene.nodes.volume(0, "snapshot", &["monday"]).unwrap();
-    for export in paused {
-        export.finish().assert_cut_short(&scene.monday, "snapshot monday was deleted while it was read");
+        // A node with a copy needs no replica.
+        scene.nodes.kill_replica(1);
+        scene.nodes.kill_replica(2);
+        assert!(succeed(&mut scene.export(0, "-")).stdout == scene.monday);
+        assert!(fail(&mut scene.export(DISKLESS, "-")).contains("no node with a copy in sync"));
+        // The reader waits for one that restarts.
+        let request = Request::read(0, 4096);
+        let pending = reader.submit(0, &request, &Layout::usual(&request));
+        reader.kick(0);
+        scene.nodes.start_replica(0);
+        let reply = reader.finish(&pending);
+        assert!(reply.status == OK && reply.data == scene.monday[..4096]);
     }
-    assert_eq!(reader.call(0, &Request::read(0, 4096)).status, IOERR);
-    server.process.await_line("monday was deleted");
-}
 
-#[test]
-fn revert_reads_only_what_was_written_since_the_snapshot() {
-    let Scene { mut guest, writer: _writer, nodes, monday } = Scene::new();
-    guest.enable(0, false);
-    // No copy can read the first piece that the guest has left alone.
-    let data_files = [0, 1, 2].map(|node| nodes.copy(node).join("data"));
-    let flip_all = || {
-        for path in &data_files {
-            let file = fs::File::options().read(true).write(true).open(path).unwrap();
-            let mut byte = [0];
-            file.read_exact_at(&mut byte, MIB as u64).unwrap();
-            file.write_all_at(&[!byte[0]], MIB as u64).unwrap();
-            file.sync_all().unwrap();
+    #[test]
+    fn copy_that_is_behind_serves_no_snapshot() {
+        let mut scene = Scene::new();
+        scene.nodes.kill_replica(1);
+        scene.guest.write(0, &[1; 4096]);
+        scene.nodes.await_out_of_sync(0, 1);
+        scene.nodes.volume(0, "snapshot", &["tuesday"]).unwrap();
+        let tuesday = scene.guest.read(0, 16 * MIB);
+        let export = |nodes: &Nodes| nodes.at_snapshot(1, "export", "tuesday", &["-", "--key", "file:key"]);
+        assert!(succeed(&mut export(&scene.nodes)).stdout == tuesday);
+
+        let Scene { guest, writer, mut nodes, monday } = scene;
+        drop(guest);
+        writer.process.terminate();
+        nodes.kill_replica(0);
+        nodes.kill_replica(2);
+        nodes.start_replica(1);
+        let error = fail(&mut export(&nodes));
+        assert!(error.contains("no copy in sync can serve snapshot tuesday"), "{error}");
+
+        // Without a view it is a backup, which is read as it is.
+        succeed(Command::new("cp").arg("--archive").arg(nodes.copy(1)).arg(nodes.path("backup")));
+        nodes.volume_at(1, "backup@monday".as_ref(), "export", &["image", "--key", "file:key"]).unwrap();
+        assert!(fs::read(nodes.path("image")).unwrap() == monday);
+    }
+
+    #[test]
+    fn deletion_ends_readers_on_all_nodes_without_wrong_data() {
+        let mut scene = Scene::new();
+        let paused = [0, 1, DISKLESS].map(|node| PausedExport::begin(&mut scene.export(node, "-")));
+        let mut server = scene.serve(DISKLESS);
+        let mut reader = Guest::connect(&server.socket);
+        scene.nodes.volume(0, "delete-snapshot", &["monday", "--wait"]).unwrap();
+        assert!(fail(&mut scene.export(DISKLESS, "-")).contains("has no snapshot monday"));
+        scene.nodes.volume(0, "snapshot", &["monday"]).unwrap();
+        for export in paused {
+            export.finish().assert_cut_short(&scene.monday, "snapshot monday was deleted while it was read");
         }
-    };
-    flip_all();
+        assert_eq!(reader.call(0, &Request::read(0, 4096)).status, IOERR);
+        server.process.await_line("monday was deleted");
+    }
 
-    succeed(&mut nodes.at_snapshot(DISKLESS, "revert", "monday", &["--key", "file:key", "--discard"]));
+    #[test]
+    fn revert_reads_only_what_was_written_since_the_snapshot() {
+        let Scene { mut guest, writer: _writer, nodes, monday } = Scene::new();
+        guest.enable(0, false);
+        // No copy can read the first piece that the guest has left alone.
+        let data_files = [0, 1, 2].map(|node| nodes.copy(node).join("data"));
+        let flip_all = || {
+            for path in &data_files {
+                let file = fs::File::options().read(true).write(true).open(path).unwrap();
+                let mut byte = [0];
+                file.read_exact_at(&mut byte, MIB as u64).unwrap();
+                file.write_all_at(&[!byte[0]], MIB as u64).unwrap();
+                file.sync_all().unwrap();
+            }
+        };
+        flip_all();
 
-    flip_all();
-    assert!(succeed(&mut nodes.image(DISKLESS, "export", "-")).stdout == monday);
-}
+        succeed(&mut nodes.at_snapshot(DISKLESS, "revert", "monday", &["--key", "file:key", "--discard"]));
 
-#[test]
-fn revert_changes_every_copy_from_any_node() {
-    let Scene { mut guest, mut writer, nodes, mut monday } = Scene::new();
-    let revert = |node, name: &str| nodes.at_snapshot(node, "revert", name, &["--key", "file:key"]);
-    let error = fail(&mut revert(1, "monday"));
-    assert!(error.contains("in use by a virtual machine on node node-a"), "{error}");
-    let mut present = guest.read(0, 16 * MIB);
-    guest.enable(0, false);
+        flip_all();
+        assert!(succeed(&mut nodes.image(DISKLESS, "export", "-")).stdout == monday);
+    }
 
-    let said = String::from_utf8(succeed(&mut revert(DISKLESS, "monday")).stdout).unwrap();
-    assert!(said.contains("3 MiB differed"), "{said}");
-    assert!(guest.frontend.set_vring_enable(0, true).is_err());
-    writer.process.await_line("has changed the disk since this one used it");
-    drop(guest);
-    writer.process.terminate();
-    let assert_has = |expected: &[u8]| {
-        for node in 0..PLAN.nodes {
-            // The replica may still hold the copy itself.
-            succeed(Command::new("cp").arg("-aT").arg(nodes.copy(node)).arg(nodes.path("backup")));
-            nodes.volume_at(node, "backup".as_ref(), "export", &["copy", "--key", "file:key"]).unwrap();
-            assert!(
-                fs::read(nodes.path("copy")).unwrap() == expected,
-                "the copy on {} in {:?}",
-                name(node),
-                nodes.view()
-            );
-            fs::remove_dir_all(nodes.path("backup")).unwrap();
-        }
-    };
-    assert_has(&monday);
+    #[test]
+    fn revert_changes_every_copy_from_any_node() {
+        let Scene { mut guest, mut writer, nodes, mut monday } = Scene::new();
+        let revert = |node, name: &str| nodes.at_snapshot(node, "revert", name, &["--key", "file:key"]);
+        let error = fail(&mut revert(1, "monday"));
+        assert!(error.contains("in use by a virtual machine on node node-a"), "{error}");
+        let mut present = guest.read(0, 16 * MIB);
+        guest.enable(0, false);
 
-    // The revert is taken back, and repeated after the disk has grown.
-    let kept = said.split_whitespace().find(|word| word.starts_with("before-revert-")).unwrap();
-    succeed(&mut revert(1, kept));
-    assert_has(&present);
-    succeed(&mut nodes.resize(1, "24M"));
-    present.extend(pattern(5, 8 * MIB));
-    fs::write(nodes.path("image"), &present).unwrap();
-    succeed(&mut nodes.image(1, "import", "image"));
-    assert!(
-        succeed(&mut nodes.at_snapshot(DISKLESS, "export", "monday", &["-", "--key", "file:key"])).stdout == monday
-    );
-    succeed(&mut revert(0, "monday"));
-    monday.resize(24 * MIB, 0);
-    assert!(succeed(&mut nodes.image(DISKLESS, "export", "-")).stdout == monday);
+        let said = String::from_utf8(succeed(&mut revert(DISKLESS, "monday")).stdout).unwrap();
+        assert!(said.contains("3 MiB differed"), "{said}");
+        assert!(guest.frontend.set_vring_enable(0, true).is_err());
+        writer.process.await_line("has changed the disk since this one used it");
+        drop(guest);
+        writer.process.terminate();
+        let assert_has = |expected: &[u8]| {
+            for node in 0..PLAN.nodes {
+                // The replica may still hold the copy itself.
+                succeed(Command::new("cp").arg("-aT").arg(nodes.copy(node)).arg(nodes.path("backup")));
+                nodes.volume_at(node, "backup".as_ref(), "export", &["copy", "--key", "file:key"]).unwrap();
+                assert!(
+                    fs::read(nodes.path("copy")).unwrap() == expected,
+                    "the copy on {} in {:?}",
+                    name(node),
+                    nodes.view()
+                );
+                fs::remove_dir_all(nodes.path("backup")).unwrap();
+            }
+        };
+        assert_has(&monday);
+
+        // The revert is taken back, and repeated after the disk has grown.
+        let kept = said.split_whitespace().find(|word| word.starts_with("before-revert-")).unwrap();
+        succeed(&mut revert(1, kept));
+        assert_has(&present);
+        succeed(&mut nodes.resize(1, "24M"));
+        present.extend(pattern(5, 8 * MIB));
+        fs::write(nodes.path("image"), &present).unwrap();
+        succeed(&mut nodes.image(1, "import", "image"));
+        assert!(
+            succeed(&mut nodes.at_snapshot(DISKLESS, "export", "monday", &["-", "--key", "file:key"])).stdout == monday
+        );
+        succeed(&mut revert(0, "monday"));
+        monday.resize(24 * MIB, 0);
+        assert!(succeed(&mut nodes.image(DISKLESS, "export", "-")).stdout == monday);
+    }
 }

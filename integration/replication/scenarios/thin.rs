@@ -100,35 +100,6 @@ fn import_and_export_without_a_copy_pass_over_holes_and_leave_no_old_data() {
 }
 
 #[test]
-fn new_copy_and_scrub_pass_over_what_was_discarded_above_snapshots() {
-    let mut nodes = Nodes::start(&PLAN);
-    // A snapshot of so large a disk needs a tenth of its file system free.
-    let _room = [0, 1, 2].map(|node| nodes.move_to_memory(node, 4 * GIB));
-    let (writer, mut guest) = serve_with_data(&mut nodes, 0);
-    discard(&mut guest, 100..199);
-    nodes.volume(0, "snapshot", &["monday"]).unwrap();
-    discard(&mut guest, 16..60);
-    nodes.volume(0, "snapshot", &["tuesday"]).unwrap();
-    nodes.kill_replica(2);
-    discard(&mut guest, 40..80);
-    nodes.start_replica(2);
-    nodes.await_in_sync(0);
-
-    nodes.volume(0, "add-member", &[&nodes.member(SPARE), "--wait"]).unwrap();
-    assert_eq!(scrub(&nodes, 0, &[]), [0; 0]);
-    assert_little_was_received(&nodes, 0);
-    assert_little_was_received(&nodes, SPARE);
-    for snapshot in nodes.view().snapshots {
-        let marks = |node| fs::read(nodes.copy(node).join(format!("layers/{}.marks", snapshot.layer.0))).unwrap();
-        assert!(marks(0) == marks(2) && marks(0) == marks(SPARE), "the marks above {}", snapshot.name);
-    }
-    nodes.volume(0, "delete-snapshot", &["monday", "--wait"]).unwrap();
-    drop(guest);
-    writer.process.terminate();
-    assert_eq!(exported_places(&nodes, SPARE), [PLACES[0], PLACES[1], PLACES[4]]);
-}
-
-#[test]
 fn hole_that_should_be_data_is_found_and_not_copied() {
     let mut nodes = Nodes::start(&PLAN);
     let (writer, guest) = serve_with_data(&mut nodes, 0);
@@ -172,5 +143,38 @@ fn comparison_after_a_crash_passes_over_holes() {
         assert!(received_bytes < bytes_max, "{failure_mode}: {received_bytes} bytes");
         assert_eq!(scrub(&nodes, 0, &[]), [0; 0]);
         writer.process.terminate();
+    }
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn new_copy_and_scrub_pass_over_what_was_discarded_above_snapshots() {
+        let mut nodes = Nodes::start(&PLAN);
+        // A snapshot of so large a disk needs a tenth of its file system free.
+        let _room = [0, 1, 2].map(|node| nodes.move_to_memory(node, 4 * GIB));
+        let (writer, mut guest) = serve_with_data(&mut nodes, 0);
+        discard(&mut guest, 100..199);
+        nodes.volume(0, "snapshot", &["monday"]).unwrap();
+        discard(&mut guest, 16..60);
+        nodes.volume(0, "snapshot", &["tuesday"]).unwrap();
+        nodes.kill_replica(2);
+        discard(&mut guest, 40..80);
+        nodes.start_replica(2);
+        nodes.await_in_sync(0);
+
+        nodes.volume(0, "add-member", &[&nodes.member(SPARE), "--wait"]).unwrap();
+        assert_eq!(scrub(&nodes, 0, &[]), [0; 0]);
+        assert_little_was_received(&nodes, 0);
+        assert_little_was_received(&nodes, SPARE);
+        for snapshot in nodes.view().snapshots {
+            let marks = |node| fs::read(nodes.copy(node).join(format!("layers/{}.marks", snapshot.layer.0))).unwrap();
+            assert!(marks(0) == marks(2) && marks(0) == marks(SPARE), "the marks above {}", snapshot.name);
+        }
+        nodes.volume(0, "delete-snapshot", &["monday", "--wait"]).unwrap();
+        drop(guest);
+        writer.process.terminate();
+        assert_eq!(exported_places(&nodes, SPARE), [PLACES[0], PLACES[1], PLACES[4]]);
     }
 }

@@ -52,32 +52,40 @@ fn stored_bytes(path: &Path) -> u64 {
     }
 }
 
-#[test]
-fn resync_sends_no_bytes_for_discarded_space() {
-    let received_bytes = add_copy_after_trim(&mut Nodes::start(&PLAN));
-    assert!(received_bytes < 8 * MIB as u64, "{received_bytes} bytes for 2 MiB of data");
+mod tier_upgrade {
+    use super::*;
+
+    #[test]
+    fn replicas_of_the_last_release_get_no_bytes_for_discarded_space() {
+        let mut nodes = Nodes::start(&PLAN);
+        let writer = nodes.serve(WRITER, &[]);
+        nodes.await_in_sync(WRITER);
+        nodes.drop_sums(WRITER);
+        writer.process.terminate();
+        for node in 0..=NEW_MEMBER {
+            nodes.restart_with_program(node, &releases::program());
+        }
+        let received_bytes = add_copy_after_trim(&mut nodes);
+        assert!(received_bytes < 8 * MIB as u64, "{received_bytes} bytes for 2 MiB of data");
+    }
 }
 
-#[test]
-fn replicas_with_protocol_7_get_discarded_space_as_bytes() {
-    let mut nodes = Nodes::start(&PLAN);
-    for node in 0..=NEW_MEMBER {
-        nodes.restart_with_protocol(node, WITHOUT_UPKEEP);
-    }
-    let received_bytes = add_copy_after_trim(&mut nodes);
-    assert!(received_bytes > 60 * MIB as u64, "{received_bytes} bytes for 63 MiB of discarded space");
-}
+mod tier_system {
+    use super::*;
 
-#[test]
-fn replicas_of_the_last_release_get_no_bytes_for_discarded_space() {
-    let mut nodes = Nodes::start(&PLAN);
-    let writer = nodes.serve(WRITER, &[]);
-    nodes.await_in_sync(WRITER);
-    nodes.drop_sums(WRITER);
-    writer.process.terminate();
-    for node in 0..=NEW_MEMBER {
-        nodes.restart_with_program(node, &releases::program());
+    #[test]
+    fn resync_sends_no_bytes_for_discarded_space() {
+        let received_bytes = add_copy_after_trim(&mut Nodes::start(&PLAN));
+        assert!(received_bytes < 8 * MIB as u64, "{received_bytes} bytes for 2 MiB of data");
     }
-    let received_bytes = add_copy_after_trim(&mut nodes);
-    assert!(received_bytes < 8 * MIB as u64, "{received_bytes} bytes for 2 MiB of data");
+
+    #[test]
+    fn replicas_with_protocol_7_get_discarded_space_as_bytes() {
+        let mut nodes = Nodes::start(&PLAN);
+        for node in 0..=NEW_MEMBER {
+            nodes.restart_with_protocol(node, WITHOUT_UPKEEP);
+        }
+        let received_bytes = add_copy_after_trim(&mut nodes);
+        assert!(received_bytes > 60 * MIB as u64, "{received_bytes} bytes for 63 MiB of discarded space");
+    }
 }

@@ -17,11 +17,6 @@ fn writer_is_replaced_under_load() {
 }
 
 #[test]
-fn writer_without_copy_is_replaced_under_load() {
-    replace_under_load(&Plan { diskless: 1, ..Plan::USUAL }, 3);
-}
-
-#[test]
 fn writer_is_replaced_although_a_replica_answers_late() {
     let mut nodes = Nodes::start(&Plan::USUAL);
     let writer = nodes.serve(0, &["--peer-timeout", "30s"]);
@@ -113,6 +108,15 @@ fn idle_writer_is_replaced() {
     assert_eq!(Guest::connect(&writer.socket).read(0, BLOCK), [1; BLOCK]);
     writer.process.terminate();
     nodes.assert_equal();
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn writer_without_copy_is_replaced_under_load() {
+        replace_under_load(&Plan { diskless: 1, ..Plan::USUAL }, 3);
+    }
 }
 
 fn end(nodes: &Nodes, writer: Writer, load: Load, node: usize) {

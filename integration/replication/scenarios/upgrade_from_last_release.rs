@@ -11,16 +11,24 @@ use support::workload::{Load, Manner};
 
 use crate::fixture::{PAUSE_MAX, new_model};
 
-#[test]
-fn replicas_are_upgraded_before_the_writer() {
-    let steps = [Step::Replica(2), Step::Replica(1), Step::Replica(0), Step::Writer];
-    repeat_if_late(|timing| upgrade_and_go_back(&steps, timing));
+mod tier_upgrade {
+    use super::*;
+
+    #[test]
+    fn replicas_are_upgraded_before_the_writer() {
+        let steps = [Step::Replica(2), Step::Replica(1), Step::Replica(0), Step::Writer];
+        repeat_if_late(|timing| upgrade_and_go_back(&steps, timing));
+    }
 }
 
-#[test]
-fn writer_is_upgraded_before_the_replicas() {
-    let steps = [Step::Writer, Step::Replica(0), Step::Replica(1), Step::Replica(2)];
-    repeat_if_late(|timing| upgrade_and_go_back(&steps, timing));
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn writer_is_upgraded_before_the_replicas() {
+        let steps = [Step::Writer, Step::Replica(0), Step::Replica(1), Step::Replica(2)];
+        repeat_if_late(|timing| upgrade_and_go_back(&steps, timing));
+    }
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -10,6 +10,7 @@ use block_device::file_system::{FileSystem, FileSystemType, Past};
 use block_device::loop_device::{LoopDevice, LoopSettings, OpenLoop};
 use block_device::tools::Tools;
 use support::loopback::run;
+use support::paths::this_test;
 use support::pattern::pattern;
 use tempfile::TempDir;
 
@@ -74,11 +75,11 @@ fn replace_resize2fs(folder: &Path, script: &str) {
     fs::set_permissions(folder.join("resize2fs"), fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// Runs a test of this module again, by a command that ends with `env`.
-fn run_again(mut command: Command, folder: &Path, test: &str) {
+/// Runs the calling test again, by a command that ends with `env`.
+fn run_again(mut command: Command, folder: &Path) {
     command.arg(format!("OWN_PROGRAMS={}", folder.display()));
     command.arg(format!("PATH={}:/usr/sbin:/usr/bin:/sbin:/bin", folder.display()));
-    command.arg(env::current_exe().unwrap()).args(["--exact", &format!("block_device::other_hosts::{test}")]);
+    command.arg(env::current_exe().unwrap()).args(["--exact", &this_test()]);
     let said = run(&mut command);
     assert!(said.contains("1 passed"), "{said}");
 }
@@ -95,7 +96,7 @@ fn new_ext4_lacks_the_features_that_newer_tools_add() {
         fs::write(folder.path().join("mke2fs.conf"), settings).unwrap();
         let mut command = Command::new("env");
         command.env("MKE2FS_CONFIG", folder.path().join("mke2fs.conf"));
-        return run_again(command, folder.path(), "new_ext4_lacks_the_features_that_newer_tools_add");
+        return run_again(command, folder.path());
     }
     let formatted = Formatted::new();
     let features = run(Command::new("dumpe2fs").arg("-h").arg(formatted.open.device.path()));
@@ -108,8 +109,7 @@ fn ext4_whose_growth_without_a_mount_was_killed_is_mounted_by_the_next_attempt()
         let folder = TempDir::new().unwrap();
         let mut command = Command::new("setpriv");
         command.args(["--bounding-set=-sys_resource", "env"]);
-        let test = "ext4_whose_growth_without_a_mount_was_killed_is_mounted_by_the_next_attempt";
-        return run_again(command, folder.path(), test);
+        return run_again(command, folder.path());
     };
     let mut kills = 0;
     // The first writes are few and differ. The later ones fill tables.
@@ -132,22 +132,35 @@ fn ext4_whose_growth_without_a_mount_was_killed_is_mounted_by_the_next_attempt()
     assert!(kills >= 3, "{kills}");
 }
 
-/// Root in user-mode Linux has all rights, as on a real node.
-#[test]
-fn ext4_grows_through_its_journal_in_user_mode_linux() {
-    let Some(programs) = own_programs() else {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/single_host/block_device/user_mode.sh");
-        let mut linux = Command::new("timeout");
-        linux.args(["300", "linux.uml", "mem=512M", "root=none", "rootfstype=hostfs", "rootflags=/", "ro", "quiet"]);
-        linux.args(["con=null", "con0=null,fd:1"]).arg(format!("init={script}"));
-        linux.arg(format!("TESTS={}", env::current_exe().unwrap().display()));
-        linux.arg("TEST=block_device::other_hosts::ext4_grows_through_its_journal_in_user_mode_linux");
-        let said = String::from_utf8_lossy(&linux.output().expect("user-mode Linux").stdout).into_owned();
-        return assert!(said.contains("1 passed"), "{said}");
-    };
-    let formatted = Formatted::new();
-    formatted.enlarge_device();
-    replace_resize2fs(&programs, r#"grep --quiet "^$1 " /proc/mounts && exec /sbin/resize2fs "$@""#);
-    formatted.file_system().mount(formatted.dir(), &[]).unwrap();
-    formatted.assert_grown_and_whole();
+mod tier_system {
+    use super::*;
+
+    /// Root in user-mode Linux has all rights, as on a real node.
+    #[test]
+    fn ext4_grows_through_its_journal_in_user_mode_linux() {
+        let Some(programs) = own_programs() else {
+            let script = concat!(env!("CARGO_MANIFEST_DIR"), "/single_host/block_device/user_mode.sh");
+            let mut linux = Command::new("timeout");
+            linux.args([
+                "300",
+                "linux.uml",
+                "mem=512M",
+                "root=none",
+                "rootfstype=hostfs",
+                "rootflags=/",
+                "ro",
+                "quiet",
+            ]);
+            linux.args(["con=null", "con0=null,fd:1"]).arg(format!("init={script}"));
+            linux.arg(format!("TESTS={}", env::current_exe().unwrap().display()));
+            linux.arg(format!("TEST={}", this_test()));
+            let said = String::from_utf8_lossy(&linux.output().expect("user-mode Linux").stdout).into_owned();
+            return assert!(said.contains("1 passed"), "{said}");
+        };
+        let formatted = Formatted::new();
+        formatted.enlarge_device();
+        replace_resize2fs(&programs, r#"grep --quiet "^$1 " /proc/mounts && exec /sbin/resize2fs "$@""#);
+        formatted.file_system().mount(formatted.dir(), &[]).unwrap();
+        formatted.assert_grown_and_whole();
+    }
 }

@@ -7,7 +7,11 @@ use support::request::{Layout, Request};
 
 use super::fixture::Fixture;
 
-support::under_every_engine!(thousand_connections_leak_nothing);
+mod tier_long {
+    use super::*;
+
+    support::under_every_engine!(thousand_connections_leak_nothing);
+}
 
 fn thousand_connections_leak_nothing(configuration: Configuration) {
     let mut fixture = Fixture::of(configuration);

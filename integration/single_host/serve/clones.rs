@@ -172,101 +172,6 @@ fn clone_is_ready_at_once_and_fills_under_its_guest_until_it_needs_nobody() {
 }
 
 #[test]
-fn parent_snapshot_and_clones_are_deleted_in_every_order() {
-    let steps = ["snapshot", "golden", "a", "b"];
-    for order in (0..256).map(|number| [0, 2, 4, 6].map(|shift| steps[number >> shift & 3])) {
-        let place = |step| order.iter().position(|other| *other == step);
-        // A snapshot goes with its volume, and the two clones differ only in how they end.
-        if steps.iter().any(|step| place(*step).is_none()) || place("snapshot") > place("golden") {
-            continue;
-        }
-        let host = Host::with_golden(512);
-        let mut clones = vec!["a", "b"];
-        clones.iter().for_each(|clone| _ = host.clone("golden", clone));
-        for step in order {
-            match step {
-                "snapshot" => host.run("golden", "delete-snapshot golden v1 --wait"),
-                "b" => host.run("b", "fill b"),
-                _ => host.delete(step),
-            };
-            clones.retain(|clone| *clone != step || step == "b");
-            clones.iter().for_each(|clone| host.assert_has(clone, &golden()));
-        }
-        assert_eq!(host.volumes(), ["b"], "{order:?}");
-        assert!(!host.path("b/layers").exists() && !host.path("b/origin").is_symlink());
-    }
-}
-
-#[test]
-fn parent_is_deleted_and_made_anew_under_ten_machines_of_many_clones() {
-    let host = Host::with_golden(512);
-    let clones: Vec<String> = (0..200).map(|number| format!("vm-{number}")).collect();
-    thread::scope(|scope| {
-        for part in clones.chunks(50) {
-            scope.spawn(|| part.iter().for_each(|clone| _ = host.clone("golden", clone)));
-        }
-    });
-    assert!(host.run("golden", "snapshots golden").contains("and 197 more"));
-    let mut machines: Vec<_> = clones[..10].iter().map(|clone| host.serve(clone, &[])).collect();
-    thread::scope(|scope| {
-        for (_, guest) in &mut machines {
-            scope.spawn(|| (0..2).for_each(|_| assert_reads(guest, &golden())));
-        }
-        assert!(host.delete("golden").contains("Its clones still read it"));
-        host.run("golden", "create golden --size 16M");
-        host.run("golden", "snapshot golden v1");
-    });
-    clones[10..].iter().for_each(|clone| _ = host.delete(clone));
-    for (clone, (_, guest)) in clones.iter().zip(&mut machines) {
-        assert!(host.volumes()[0].starts_with(".deleted-"));
-        succeed(&mut host.volume(&format!("fill {clone}")));
-        assert_reads(guest, &golden());
-    }
-    wait_until("the end of the parent", || !host.volumes()[0].starts_with(".deleted-"));
-    assert_eq!(host.volumes().len(), 11);
-}
-
-#[test]
-fn twenty_generations_read_right_with_each_parent_deleted() {
-    let (host, mut content, mut parent) = (Host::with_golden(512), golden(), "golden".to_owned());
-    let mut filled = Vec::new();
-    for generation in 1..=20 {
-        let clone = format!("vm-{generation}");
-        if host.clone(&parent, &clone).contains("it is filled\n") {
-            filled.push(generation);
-        }
-        host.delete(&parent);
-        let (served, mut guest) = host.serve(&clone, &[]);
-        change(&mut guest, &mut content, generation);
-        assert_reads(&mut guest, &content);
-        host.run(&clone, &format!("snapshot {clone} v1"));
-        drop(guest);
-        served.terminate();
-        parent = clone;
-    }
-    assert_eq!((filled, host.volumes().len()), (vec![9, 18], 3));
-    host.delete(&parent);
-    assert_eq!(host.volumes(), [""; 0]);
-}
-
-/// `ROUNDS=1000` takes some minutes.
-#[test]
-fn snapshot_clone_and_deletion_can_be_repeated_for_ever() {
-    let host = Host::with_golden(512);
-    for _ in 0..rounds(70) {
-        host.clone("golden", "vm");
-        host.run("golden", "delete-snapshot golden v1");
-        host.run("golden", "snapshot golden v1");
-        host.delete("vm");
-    }
-    host.assert_has("golden@v1", &golden());
-    assert_eq!(host.json("snapshots golden")["snapshots"].as_array().unwrap().len(), 1);
-    let names = fs::read_dir(host.path("golden/layers")).unwrap().map(|entry| entry.unwrap().file_name());
-    let names: Vec<_> = names.filter(|name| name != "0.marks").collect();
-    assert!(names.len() < 8 && !host.path("golden/holds").exists(), "{names:?}");
-}
-
-#[test]
 fn fill_goes_on_after_its_process_was_killed_or_replaced() {
     let (host, mut content) = (Host::with_golden(512), golden());
     host.clone("golden", "vm");
@@ -512,16 +417,6 @@ fn deleted_parent_goes_although_its_last_clone_finds_it_locked() {
 }
 
 #[test]
-fn fill_begins_a_minute_after_the_machine() {
-    let host = Host::with_golden(512);
-    host.clone("golden", "vm");
-    let served = Serving::start(&host.path("vm"), &[&host.key("vm")]);
-    let (began, _guest) = (Instant::now(), Guest::connect(served.socket()));
-    wait_until("the end of the fill", || served.log().contains("filled, and needs"));
-    assert!(began.elapsed() >= Duration::from_secs(60), "{:?}", began.elapsed());
-}
-
-#[test]
 fn command_gives_up_on_an_origin_that_fails_and_the_process_does_not() {
     let host = Host::new();
     host.run("vm", "create vm --from keys/image");
@@ -532,4 +427,117 @@ fn command_gives_up_on_an_origin_that_fails_and_the_process_does_not() {
     fs::rename(host.path("keys/away"), host.path("keys/image")).unwrap();
     wait_until("the end of the fill", || served.log().contains("filled, and needs"));
     assert_reads(&mut guest, &golden());
+}
+
+mod tier_system {
+    use super::*;
+
+    #[test]
+    fn fill_begins_a_minute_after_the_machine() {
+        let host = Host::with_golden(512);
+        host.clone("golden", "vm");
+        let served = Serving::start(&host.path("vm"), &[&host.key("vm")]);
+        let (began, _guest) = (Instant::now(), Guest::connect(served.socket()));
+        wait_until("the end of the fill", || served.log().contains("filled, and needs"));
+        assert!(began.elapsed() >= Duration::from_secs(60), "{:?}", began.elapsed());
+    }
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn parent_snapshot_and_clones_are_deleted_in_every_order() {
+        let steps = ["snapshot", "golden", "a", "b"];
+        for order in (0..256).map(|number| [0, 2, 4, 6].map(|shift| steps[number >> shift & 3])) {
+            let place = |step| order.iter().position(|other| *other == step);
+            // A snapshot goes with its volume, and the two clones differ only in how they end.
+            if steps.iter().any(|step| place(*step).is_none()) || place("snapshot") > place("golden") {
+                continue;
+            }
+            let host = Host::with_golden(512);
+            let mut clones = vec!["a", "b"];
+            clones.iter().for_each(|clone| _ = host.clone("golden", clone));
+            for step in order {
+                match step {
+                    "snapshot" => host.run("golden", "delete-snapshot golden v1 --wait"),
+                    "b" => host.run("b", "fill b"),
+                    _ => host.delete(step),
+                };
+                clones.retain(|clone| *clone != step || step == "b");
+                clones.iter().for_each(|clone| host.assert_has(clone, &golden()));
+            }
+            assert_eq!(host.volumes(), ["b"], "{order:?}");
+            assert!(!host.path("b/layers").exists() && !host.path("b/origin").is_symlink());
+        }
+    }
+
+    #[test]
+    fn parent_is_deleted_and_made_anew_under_ten_machines_of_many_clones() {
+        let host = Host::with_golden(512);
+        let clones: Vec<String> = (0..200).map(|number| format!("vm-{number}")).collect();
+        thread::scope(|scope| {
+            for part in clones.chunks(50) {
+                scope.spawn(|| part.iter().for_each(|clone| _ = host.clone("golden", clone)));
+            }
+        });
+        assert!(host.run("golden", "snapshots golden").contains("and 197 more"));
+        let mut machines: Vec<_> = clones[..10].iter().map(|clone| host.serve(clone, &[])).collect();
+        thread::scope(|scope| {
+            for (_, guest) in &mut machines {
+                scope.spawn(|| (0..2).for_each(|_| assert_reads(guest, &golden())));
+            }
+            assert!(host.delete("golden").contains("Its clones still read it"));
+            host.run("golden", "create golden --size 16M");
+            host.run("golden", "snapshot golden v1");
+        });
+        clones[10..].iter().for_each(|clone| _ = host.delete(clone));
+        for (clone, (_, guest)) in clones.iter().zip(&mut machines) {
+            assert!(host.volumes()[0].starts_with(".deleted-"));
+            succeed(&mut host.volume(&format!("fill {clone}")));
+            assert_reads(guest, &golden());
+        }
+        wait_until("the end of the parent", || !host.volumes()[0].starts_with(".deleted-"));
+        assert_eq!(host.volumes().len(), 11);
+    }
+
+    #[test]
+    fn twenty_generations_read_right_with_each_parent_deleted() {
+        let (host, mut content, mut parent) = (Host::with_golden(512), golden(), "golden".to_owned());
+        let mut filled = Vec::new();
+        for generation in 1..=20 {
+            let clone = format!("vm-{generation}");
+            if host.clone(&parent, &clone).contains("it is filled\n") {
+                filled.push(generation);
+            }
+            host.delete(&parent);
+            let (served, mut guest) = host.serve(&clone, &[]);
+            change(&mut guest, &mut content, generation);
+            assert_reads(&mut guest, &content);
+            host.run(&clone, &format!("snapshot {clone} v1"));
+            drop(guest);
+            served.terminate();
+            parent = clone;
+        }
+        assert_eq!((filled, host.volumes().len()), (vec![9, 18], 3));
+        host.delete(&parent);
+        assert_eq!(host.volumes(), [""; 0]);
+    }
+
+    /// `ROUNDS=1000` takes some minutes.
+    #[test]
+    fn snapshot_clone_and_deletion_can_be_repeated_for_ever() {
+        let host = Host::with_golden(512);
+        for _ in 0..rounds(70) {
+            host.clone("golden", "vm");
+            host.run("golden", "delete-snapshot golden v1");
+            host.run("golden", "snapshot golden v1");
+            host.delete("vm");
+        }
+        host.assert_has("golden@v1", &golden());
+        assert_eq!(host.json("snapshots golden")["snapshots"].as_array().unwrap().len(), 1);
+        let names = fs::read_dir(host.path("golden/layers")).unwrap().map(|entry| entry.unwrap().file_name());
+        let names: Vec<_> = names.filter(|name| name != "0.marks").collect();
+        assert!(names.len() < 8 && !host.path("golden/holds").exists(), "{names:?}");
+    }
 }

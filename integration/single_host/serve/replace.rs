@@ -31,7 +31,14 @@ use super::host::is_hung_up;
 
 const SIZE: u64 = 16 << 20;
 
-support::under_every_engine!(server_is_replaced_under_load);
+support::under_configuration!(io_uring, "io-uring", true, 512, server_is_replaced_under_load);
+
+mod tier_system {
+    use super::*;
+
+    support::under_configuration!(threads, "threads", true, 4096, server_is_replaced_under_load);
+    support::under_configuration!(inline, "inline", false, 512, server_is_replaced_under_load);
+}
 
 /// Four queues with eight requests each. The guest compares everything that it reads with what it has written.
 fn server_is_replaced_under_load(configuration: Configuration) {

@@ -87,131 +87,143 @@ fn content(seed: u64) -> Vec<u8> {
     pattern(seed, MIB).repeat(SIZE / MIB)
 }
 
-#[test]
-fn deleted_sectors_free_their_space_while_the_guest_still_runs() {
-    let disk = Disk::new();
-    let served = Served::start(&disk.volume);
-    let mut guest = served.guest_as(Options::CLOUD_HYPERVISOR);
-    guest.read(0, 4096);
-    served.terminate();
-    let free_before = free_bytes(&disk.mount.path);
-    fs::remove_file(disk.volume.directory().join("data")).unwrap();
-    wait_until("the space of the file", || free_bytes(&disk.mount.path) >= free_before + SIZE as u64 / 2);
-}
+mod tier_system {
+    use super::*;
 
-#[test]
-fn revert_without_room_is_refused_before_its_first_change() {
-    let disk = Disk::new();
-    // It would fit, but only into the margin.
-    leave_free(&disk.mount.path, SIZE as u64 + MARGIN / 2);
-    let free_before = free_bytes(&disk.mount.path);
-    let error = fail(&mut disk.command("revert volume@monday"));
-    assert!(error.contains("has changed nothing: it needs 48 MiB") && error.contains("--discard"), "{error}");
-    assert_eq!(disk.snapshots(), ["monday"]);
-    assert_eq!(free_bytes(&disk.mount.path), free_before);
-    assert!(disk.export("volume") == content(2));
-}
-
-#[test]
-fn revert_gives_its_room_back_if_others_take_the_rest() {
-    repeat_if_late(|timing| {
+    #[test]
+    fn deleted_sectors_free_their_space_while_the_guest_still_runs() {
         let disk = Disk::new();
-        let mut revert = disk.begin_revert();
-        if !stop_when(timing, &mut revert, || is_reserving(disk.volume.directory())) {
-            return;
-        }
-        leave_free(&disk.mount.path, MARGIN + 4 * MIB as u64);
-        revert.signal(Signal::CONT);
-        assert!(!revert.await_end().success());
-        assert!(revert.said().contains("has changed nothing: the file system of the volume has"), "{}", revert.said());
-        assert!(top_layer_bytes(disk.volume.directory()) < MIB as u64);
+        let served = Served::start(&disk.volume);
+        let mut guest = served.guest_as(Options::CLOUD_HYPERVISOR);
+        guest.read(0, 4096);
+        served.terminate();
+        let free_before = free_bytes(&disk.mount.path);
+        fs::remove_file(disk.volume.directory().join("data")).unwrap();
+        wait_until("the space of the file", || free_bytes(&disk.mount.path) >= free_before + SIZE as u64 / 2);
+    }
+
+    #[test]
+    fn revert_without_room_is_refused_before_its_first_change() {
+        let disk = Disk::new();
+        // It would fit, but only into the margin.
+        leave_free(&disk.mount.path, SIZE as u64 + MARGIN / 2);
+        let free_before = free_bytes(&disk.mount.path);
+        let error = fail(&mut disk.command("revert volume@monday"));
+        assert!(error.contains("has changed nothing: it needs 48 MiB") && error.contains("--discard"), "{error}");
+        assert_eq!(disk.snapshots(), ["monday"]);
+        assert_eq!(free_bytes(&disk.mount.path), free_before);
         assert!(disk.export("volume") == content(2));
+    }
 
-        fs::remove_file(disk.mount.path.join("other-guests")).unwrap();
-        disk.run("revert volume@monday");
-        assert!(disk.export("volume") == content(1));
-        assert_eq!(disk.snapshots().len(), 2);
-    });
-}
-
-#[test]
-fn killed_revert_is_finished_or_taken_back_on_a_full_disk() {
-    repeat_if_late(|timing| {
-        for is_taken_back in [false, true] {
+    #[test]
+    fn revert_gives_its_room_back_if_others_take_the_rest() {
+        repeat_if_late(|timing| {
             let disk = Disk::new();
             let mut revert = disk.begin_revert();
-            if !stop_when(timing, &mut revert, || is_head_cleared(disk.volume.directory(), disk.volume.key())) {
+            if !stop_when(timing, &mut revert, || is_reserving(disk.volume.directory())) {
                 return;
             }
-            revert.kill();
-            fill(&disk.mount.path);
-            let snapshots = disk.snapshots();
-            let kept = &snapshots[1];
-            if is_taken_back {
-                disk.run(&format!("revert volume@{kept} --discard"));
-                assert!(disk.export("volume") == content(2));
-            } else {
-                let said = disk.run("revert volume@monday");
-                assert!(said.contains(kept), "{said}");
-                assert!(disk.export("volume") == content(1));
-            }
-            assert_eq!(disk.snapshots(), snapshots);
-            assert!(disk.export(&format!("volume@{kept}")) == content(2));
-        }
-    });
-}
+            leave_free(&disk.mount.path, MARGIN + 4 * MIB as u64);
+            revert.signal(Signal::CONT);
+            assert!(!revert.await_end().success());
+            assert!(
+                revert.said().contains("has changed nothing: the file system of the volume has"),
+                "{}",
+                revert.said()
+            );
+            assert!(top_layer_bytes(disk.volume.directory()) < MIB as u64);
+            assert!(disk.export("volume") == content(2));
 
-#[test]
-fn nightly_revert_frees_the_space_of_the_day_also_on_a_full_disk() {
-    let disk = Disk::new();
-    disk.run("revert volume@monday --discard");
-    // The top layer is as new.
-    disk.run("snapshot volume clean");
-    let served = Served::start(&disk.volume);
-    for night in 0..3 {
-        let mut guest = served.guest();
-        guest.write((night + 1) * 8 * MIB as u64 + 4096, &pattern(night + 10, MIB));
-        guest.write(40 * MIB as u64, &pattern(night + 10, MIB));
-        guest.flush();
-        guest.enable(0, false);
-        let filling = fill(&disk.mount.path);
-        let said = disk.run("revert volume@clean --discard");
-        assert!(said.contains("2 MiB differed") && !said.contains("kept"), "{said}");
-        fs::remove_file(filling).unwrap();
-        assert!(top_layer_bytes(disk.volume.directory()) <= 4096);
-        assert_eq!(disk.snapshots(), ["monday", "clean"]);
-        assert!(disk.export("volume") == content(1));
+            fs::remove_file(disk.mount.path.join("other-guests")).unwrap();
+            disk.run("revert volume@monday");
+            assert!(disk.export("volume") == content(1));
+            assert_eq!(disk.snapshots().len(), 2);
+        });
+    }
+
+    #[test]
+    fn nightly_revert_frees_the_space_of_the_day_also_on_a_full_disk() {
+        let disk = Disk::new();
+        disk.run("revert volume@monday --discard");
+        // The top layer is as new.
+        disk.run("snapshot volume clean");
+        let served = Served::start(&disk.volume);
+        for night in 0..3 {
+            let mut guest = served.guest();
+            guest.write((night + 1) * 8 * MIB as u64 + 4096, &pattern(night + 10, MIB));
+            guest.write(40 * MIB as u64, &pattern(night + 10, MIB));
+            guest.flush();
+            guest.enable(0, false);
+            let filling = fill(&disk.mount.path);
+            let said = disk.run("revert volume@clean --discard");
+            assert!(said.contains("2 MiB differed") && !said.contains("kept"), "{said}");
+            fs::remove_file(filling).unwrap();
+            assert!(top_layer_bytes(disk.volume.directory()) <= 4096);
+            assert_eq!(disk.snapshots(), ["monday", "clean"]);
+            assert!(disk.export("volume") == content(1));
+        }
+    }
+
+    #[test]
+    fn import_without_room_is_refused_unless_it_replaces_what_is_there() {
+        let disk = Disk::new();
+        leave_free(&disk.mount.path, MARGIN / 2);
+        succeed(&mut disk.import(&content(3)));
+        fs::remove_file(disk.mount.path.join("other-guests")).unwrap();
+
+        disk.run("snapshot volume tuesday");
+        leave_free(&disk.mount.path, SIZE as u64 - MARGIN);
+        let error = fail(&mut disk.import(&content(4)));
+        assert!(error.contains("does not fit: it needs 48 MiB") && error.contains("nothing was written"), "{error}");
+        assert!(disk.export("volume") == content(3));
+        // Zeros take no room, also if the image has no holes.
+        succeed(&mut disk.import(&[pattern(5, MIB), vec![0; SIZE - MIB]].concat()));
+
+        // The length of a pipe is not known in advance.
+        let error = String::from_utf8(disk.import_from_pipe(&content(6)).stderr).unwrap();
+        assert!(error.contains("does not fit"), "{error}");
+        assert!(free_bytes(&disk.mount.path) >= MARGIN);
+        assert!(is_zero(&disk.export("volume")[..MIB]));
+    }
+
+    #[test]
+    fn import_that_fits_only_with_the_margin_completes() {
+        let disk = Disk::new();
+        disk.run("snapshot volume tuesday");
+        leave_free(&disk.mount.path, SIZE as u64 + MARGIN / 2);
+        let output = disk.import_from_pipe(&content(3));
+        assert!(output.status.success(), "{output:?}");
+        assert!(disk.export("volume") == content(3));
     }
 }
 
-#[test]
-fn import_without_room_is_refused_unless_it_replaces_what_is_there() {
-    let disk = Disk::new();
-    leave_free(&disk.mount.path, MARGIN / 2);
-    succeed(&mut disk.import(&content(3)));
-    fs::remove_file(disk.mount.path.join("other-guests")).unwrap();
+mod tier_long {
+    use super::*;
 
-    disk.run("snapshot volume tuesday");
-    leave_free(&disk.mount.path, SIZE as u64 - MARGIN);
-    let error = fail(&mut disk.import(&content(4)));
-    assert!(error.contains("does not fit: it needs 48 MiB") && error.contains("nothing was written"), "{error}");
-    assert!(disk.export("volume") == content(3));
-    // Zeros take no room, also if the image has no holes.
-    succeed(&mut disk.import(&[pattern(5, MIB), vec![0; SIZE - MIB]].concat()));
-
-    // The length of a pipe is not known in advance.
-    let error = String::from_utf8(disk.import_from_pipe(&content(6)).stderr).unwrap();
-    assert!(error.contains("does not fit"), "{error}");
-    assert!(free_bytes(&disk.mount.path) >= MARGIN);
-    assert!(is_zero(&disk.export("volume")[..MIB]));
-}
-
-#[test]
-fn import_that_fits_only_with_the_margin_completes() {
-    let disk = Disk::new();
-    disk.run("snapshot volume tuesday");
-    leave_free(&disk.mount.path, SIZE as u64 + MARGIN / 2);
-    let output = disk.import_from_pipe(&content(3));
-    assert!(output.status.success(), "{output:?}");
-    assert!(disk.export("volume") == content(3));
+    #[test]
+    fn killed_revert_is_finished_or_taken_back_on_a_full_disk() {
+        repeat_if_late(|timing| {
+            for is_taken_back in [false, true] {
+                let disk = Disk::new();
+                let mut revert = disk.begin_revert();
+                if !stop_when(timing, &mut revert, || is_head_cleared(disk.volume.directory(), disk.volume.key())) {
+                    return;
+                }
+                revert.kill();
+                fill(&disk.mount.path);
+                let snapshots = disk.snapshots();
+                let kept = &snapshots[1];
+                if is_taken_back {
+                    disk.run(&format!("revert volume@{kept} --discard"));
+                    assert!(disk.export("volume") == content(2));
+                } else {
+                    let said = disk.run("revert volume@monday");
+                    assert!(said.contains(kept), "{said}");
+                    assert!(disk.export("volume") == content(1));
+                }
+                assert_eq!(disk.snapshots(), snapshots);
+                assert!(disk.export(&format!("volume@{kept}")) == content(2));
+            }
+        });
+    }
 }

@@ -239,30 +239,6 @@ fn scheduled_scrub_finds_damage_that_the_guest_does_not_read() {
 }
 
 #[test]
-fn sums_come_and_go_under_a_guest_and_the_last_release_opens_the_disk_either_way() {
-    let disk = Disk(Volume::create(Configuration::USUAL, SIZE as u64));
-    let served = Served::start(&disk.0);
-    let load = Load::start(served.socket(), Model::new(SIZE / BLOCK), Manner::usual(5));
-    succeed(&mut disk.with_key("volume snapshot volume monday"));
-    for sums in ["off", "on", "off", "on"] {
-        load.await_progress(300);
-        succeed(&mut disk.command(&format!("volume set volume --checksums {sums}")));
-        assert_eq!(disk.integrity().sums, sums == "on");
-    }
-    disk.await_checked();
-    disk.assert_undamaged();
-    load.finish();
-    served.terminate().assert_clean();
-    let content = succeed(&mut disk.with_key("volume export volume -")).stdout;
-
-    let mut export = Command::new(releases::program());
-    export.args(["volume", "export"]).arg(disk.0.directory()).arg("-").args(disk.0.key_arguments());
-    assert!(succeed(&mut export).stdout == content);
-    succeed(&mut disk.command("volume set volume --sums off"));
-    assert!(succeed(&mut export).stdout == content);
-}
-
-#[test]
 fn idle_disk_gets_sums_for_the_data_that_it_has() {
     let disk = Disk::new(Configuration::USUAL);
     succeed(&mut disk.command("volume set volume --sums off"));
@@ -418,6 +394,34 @@ fn guest_that_changes_its_buffer_in_flight_causes_no_false_alarm() {
         });
         assert!(statuses.iter().all(|&status| status == OK), "{statuses:?}");
         disk.assert_undamaged();
+    }
+}
+
+mod tier_upgrade {
+    use super::*;
+
+    #[test]
+    fn sums_come_and_go_under_a_guest_and_the_last_release_opens_the_disk_either_way() {
+        let disk = Disk(Volume::create(Configuration::USUAL, SIZE as u64));
+        let served = Served::start(&disk.0);
+        let load = Load::start(served.socket(), Model::new(SIZE / BLOCK), Manner::usual(5));
+        succeed(&mut disk.with_key("volume snapshot volume monday"));
+        for sums in ["off", "on", "off", "on"] {
+            load.await_progress(300);
+            succeed(&mut disk.command(&format!("volume set volume --checksums {sums}")));
+            assert_eq!(disk.integrity().sums, sums == "on");
+        }
+        disk.await_checked();
+        disk.assert_undamaged();
+        load.finish();
+        served.terminate().assert_clean();
+        let content = succeed(&mut disk.with_key("volume export volume -")).stdout;
+
+        let mut export = Command::new(releases::program());
+        export.args(["volume", "export"]).arg(disk.0.directory()).arg("-").args(disk.0.key_arguments());
+        assert!(succeed(&mut export).stdout == content);
+        succeed(&mut disk.command("volume set volume --sums off"));
+        assert!(succeed(&mut export).stdout == content);
     }
 }
 

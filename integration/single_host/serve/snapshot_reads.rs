@@ -267,39 +267,6 @@ fn kept(said: &str) -> &str {
     said.split_whitespace().find(|word| word.starts_with("before-revert-")).expect(said)
 }
 
-#[test]
-fn revert_after_growth_is_finished_after_a_signal_and_a_kill() {
-    repeat_if_late(|timing| {
-        let (disk, served, guest, mut monday) = Disk::with_monday(Configuration::USUAL);
-        drop(guest);
-        served.terminate().assert_clean();
-        disk.run("resize volume 256M");
-        monday.resize(256 * MIB, 0);
-        fs::write(disk.path("image"), pattern(3, MIB).repeat(256)).unwrap();
-        disk.run("import volume image --raw");
-        let dir = disk.volume.directory();
-        let mut revert = Process::start("revert", disk.volume.folder(), &mut disk.command("revert volume@monday"));
-        if !stop_when(timing, &mut revert, || is_head_cleared(dir, disk.volume.key())) {
-            return;
-        }
-        revert.signal(Signal::TERM);
-        revert.signal(Signal::CONT);
-        assert!(!revert.await_end().success());
-        assert!(revert.said().contains("is not complete: it was interrupted"), "{}", revert.said());
-
-        let before = last_write(dir);
-        let mut revert = Process::start("revert", disk.volume.folder(), &mut disk.command("revert volume@monday"));
-        if !stop_when(timing, &mut revert, || last_write(dir) != before) {
-            return;
-        }
-        revert.kill();
-        assert!(is_zero(&disk.export("volume")[..MIB]), "half a revert looks like a disk");
-        disk.run("revert volume@monday");
-        assert!(disk.export("volume") == monday);
-        assert_eq!(snapshot_names(dir).len(), 2, "only the first attempt keeps a snapshot");
-    });
-}
-
 fn last_write(dir: &Path) -> Option<std::time::SystemTime> {
     disk_format::Store::open(dir, disk_format::LockMode::Inspect).unwrap().last_write()
 }
@@ -327,5 +294,42 @@ fn scripts_of_the_format_page_read_snapshots_and_the_disk() {
         python(&format!("flatten.py volume flat {name}"));
         python("decrypt.py key 512 flat image");
         assert!(fs::read(disk.path("image")).unwrap() == *expected, "{name}");
+    }
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn revert_after_growth_is_finished_after_a_signal_and_a_kill() {
+        repeat_if_late(|timing| {
+            let (disk, served, guest, mut monday) = Disk::with_monday(Configuration::USUAL);
+            drop(guest);
+            served.terminate().assert_clean();
+            disk.run("resize volume 256M");
+            monday.resize(256 * MIB, 0);
+            fs::write(disk.path("image"), pattern(3, MIB).repeat(256)).unwrap();
+            disk.run("import volume image --raw");
+            let dir = disk.volume.directory();
+            let mut revert = Process::start("revert", disk.volume.folder(), &mut disk.command("revert volume@monday"));
+            if !stop_when(timing, &mut revert, || is_head_cleared(dir, disk.volume.key())) {
+                return;
+            }
+            revert.signal(Signal::TERM);
+            revert.signal(Signal::CONT);
+            assert!(!revert.await_end().success());
+            assert!(revert.said().contains("is not complete: it was interrupted"), "{}", revert.said());
+
+            let before = last_write(dir);
+            let mut revert = Process::start("revert", disk.volume.folder(), &mut disk.command("revert volume@monday"));
+            if !stop_when(timing, &mut revert, || last_write(dir) != before) {
+                return;
+            }
+            revert.kill();
+            assert!(is_zero(&disk.export("volume")[..MIB]), "half a revert looks like a disk");
+            disk.run("revert volume@monday");
+            assert!(disk.export("volume") == monday);
+            assert_eq!(snapshot_names(dir).len(), 2, "only the first attempt keeps a snapshot");
+        });
     }
 }

@@ -11,17 +11,21 @@ use support::served::Served;
 use support::snapshots::{content, succeed_at_once};
 use support::volume::Volume;
 
-#[test]
-fn parallel_snapshot_commands_take_turns_in_a_folder() {
-    let volume = Volume::create(Configuration::USUAL, 4 << 20);
-    let served = Served::start(&volume);
-    let mut guest = served.guest();
-    guest.write(0, &pattern(1, 1 << 20));
-    take_and_delete(&volume, &[served.socket(), volume.directory()]);
-    drop(guest);
-    take_and_delete(&volume, &[served.socket()]);
-    served.terminate().assert_clean();
-    take_and_delete(&volume, &[volume.directory()]);
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn parallel_snapshot_commands_take_turns_in_a_folder() {
+        let volume = Volume::create(Configuration::USUAL, 4 << 20);
+        let served = Served::start(&volume);
+        let mut guest = served.guest();
+        guest.write(0, &pattern(1, 1 << 20));
+        take_and_delete(&volume, &[served.socket(), volume.directory()]);
+        drop(guest);
+        take_and_delete(&volume, &[served.socket()]);
+        served.terminate().assert_clean();
+        take_and_delete(&volume, &[volume.directory()]);
+    }
 }
 
 /// The commands name the disk by each of the places in turn.

@@ -38,14 +38,6 @@ support::under_configuration!(
     snapshot_is_one_instant,
     snapshots_come_and_go_under_load
 );
-support::under_configuration!(
-    threads,
-    "threads",
-    true,
-    4096,
-    snapshot_is_one_instant,
-    snapshots_come_and_go_under_load
-);
 
 fn command(subcommand: &str, place: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(sealblk_program());
@@ -116,36 +108,6 @@ fn snapshots_come_and_go_under_load(configuration: Configuration) {
     assert_eq!(fs::read(volume.directory().join("volume.json")).unwrap(), record);
     let served = Served::start(&volume);
     Load::start(served.socket(), model, Manner::usual(33)).finish();
-}
-
-#[test]
-fn killed_process_loses_no_write_and_no_snapshot() {
-    let volume = Volume::create(Configuration::USUAL, SIZE);
-    let (mut model, mut kept) = (Model::new(SIZE as usize / BLOCK), Vec::new());
-    for round in 0..12u64 {
-        let mut served = Served::start(&volume);
-        let load = Load::start(served.socket(), model, Manner::usual(round));
-        load.await_progress(300);
-        let (subcommand, name) = if round % 3 == 2 { ("delete-snapshot", round - 1) } else { ("snapshot", round) };
-        let mut editing = command(subcommand, served.socket(), &[&format!("s{name}")]).spawn().unwrap();
-        std::thread::sleep(Duration::from_millis(round * 4));
-        served.kill();
-        editing.wait().unwrap();
-        model = load.abandon();
-        let listed = list(volume.directory());
-        let names: Vec<&str> =
-            listed["snapshots"].as_array().unwrap().iter().filter_map(|one| one["name"].as_str()).collect();
-        if subcommand == "snapshot" {
-            let name = format!("s{name}");
-            say("snapshot", volume.directory(), &[&name, "--if-missing"]);
-            kept.push((of(&volume, &name), name));
-        } else if !names.contains(&format!("s{name}").as_str()) {
-            kept.pop();
-        }
-        assert!(kept.iter().all(|(before, name)| of(&volume, name) == *before), "round {round}");
-    }
-    let served = Served::start(&volume);
-    Load::start(served.socket(), model, Manner::usual(99)).finish();
 }
 
 #[test]
@@ -223,35 +185,6 @@ fn import_export_and_growth_go_through_the_layers() {
     say("delete-snapshot", dir, &["a", "--wait"]);
     assert!(volume.allocated_bytes() < 2 << 20, "what the import has replaced is free");
     volume.assert_image(&fs::read(volume.data_path()).unwrap(), 0, &pattern(2, MIB + 512));
-}
-
-#[test]
-fn space_is_what_the_list_says_and_returns_in_any_order_without_a_second_trim() {
-    let used_kib = |volume: &Volume| {
-        let said = succeed(Command::new("du").args(["-sk", "--exclude=reserve"]).arg(volume.directory())).stdout;
-        String::from_utf8(said).unwrap().split('\t').next().unwrap().parse::<u64>().unwrap()
-    };
-    for first in 0..5 {
-        let volume = written(Volume::create(Configuration::USUAL, SIZE), 16 * MIB);
-        let served = Served::start(&volume);
-        let mut guest = served.guest();
-        for number in 0..5 {
-            say("snapshot", served.socket(), &[&format!("s{number}")]);
-            guest.write(number << 20, &pattern(number, 4 * MIB));
-        }
-        guest.flush();
-        let listed = list(served.socket());
-        let changed = listed["snapshots"].as_array().unwrap().iter().map(|one| one["changed_bytes"].as_u64().unwrap());
-        assert!((used_kib(&volume) - (SIZE + changed.sum::<u64>()) / 1024) * 100 < used_kib(&volume));
-
-        assert_eq!(guest.ranges(DISCARD, &[(16384, 16384, 0)]), OK);
-        let content = guest.read(0, 16 * MIB);
-        for number in (0..5).map(|turn| (first + 2 * turn) % 5) {
-            say("delete-snapshot", served.socket(), &[&format!("s{number}"), "--wait"]);
-        }
-        await_merged(volume.directory());
-        assert!(guest.read(0, 16 * MIB) == content && used_kib(&volume) < 8 * 1024 + 128, "{}", used_kib(&volume));
-    }
 }
 
 #[test]
@@ -422,4 +355,81 @@ fn disk_names_the_feature_of_layers_until_the_last_merge() {
     assert_eq!(features(&record), NO_FEATURES);
     let exported = succeed(command("export", dir, &["-"]).args(volume.key_arguments())).stdout;
     assert!(exported[..BLOCK] == pattern(2, BLOCK) && exported[BLOCK..MIB] == pattern(1, MIB)[BLOCK..]);
+}
+
+mod tier_system {
+    use super::*;
+
+    #[test]
+    fn killed_process_loses_no_write_and_no_snapshot() {
+        let volume = Volume::create(Configuration::USUAL, SIZE);
+        let (mut model, mut kept) = (Model::new(SIZE as usize / BLOCK), Vec::new());
+        for round in 0..12u64 {
+            let mut served = Served::start(&volume);
+            let load = Load::start(served.socket(), model, Manner::usual(round));
+            load.await_progress(300);
+            let (subcommand, name) = if round % 3 == 2 { ("delete-snapshot", round - 1) } else { ("snapshot", round) };
+            let mut editing = command(subcommand, served.socket(), &[&format!("s{name}")]).spawn().unwrap();
+            std::thread::sleep(Duration::from_millis(round * 4));
+            served.kill();
+            editing.wait().unwrap();
+            model = load.abandon();
+            let listed = list(volume.directory());
+            let names: Vec<&str> =
+                listed["snapshots"].as_array().unwrap().iter().filter_map(|one| one["name"].as_str()).collect();
+            if subcommand == "snapshot" {
+                let name = format!("s{name}");
+                say("snapshot", volume.directory(), &[&name, "--if-missing"]);
+                kept.push((of(&volume, &name), name));
+            } else if !names.contains(&format!("s{name}").as_str()) {
+                kept.pop();
+            }
+            assert!(kept.iter().all(|(before, name)| of(&volume, name) == *before), "round {round}");
+        }
+        let served = Served::start(&volume);
+        Load::start(served.socket(), model, Manner::usual(99)).finish();
+    }
+}
+
+mod tier_long {
+    use super::*;
+
+    support::under_configuration!(
+        threads,
+        "threads",
+        true,
+        4096,
+        snapshot_is_one_instant,
+        snapshots_come_and_go_under_load
+    );
+
+    #[test]
+    fn space_is_what_the_list_says_and_returns_in_any_order_without_a_second_trim() {
+        let used_kib = |volume: &Volume| {
+            let said = succeed(Command::new("du").args(["-sk", "--exclude=reserve"]).arg(volume.directory())).stdout;
+            String::from_utf8(said).unwrap().split('\t').next().unwrap().parse::<u64>().unwrap()
+        };
+        for first in 0..5 {
+            let volume = written(Volume::create(Configuration::USUAL, SIZE), 16 * MIB);
+            let served = Served::start(&volume);
+            let mut guest = served.guest();
+            for number in 0..5 {
+                say("snapshot", served.socket(), &[&format!("s{number}")]);
+                guest.write(number << 20, &pattern(number, 4 * MIB));
+            }
+            guest.flush();
+            let listed = list(served.socket());
+            let changed =
+                listed["snapshots"].as_array().unwrap().iter().map(|one| one["changed_bytes"].as_u64().unwrap());
+            assert!((used_kib(&volume) - (SIZE + changed.sum::<u64>()) / 1024) * 100 < used_kib(&volume));
+
+            assert_eq!(guest.ranges(DISCARD, &[(16384, 16384, 0)]), OK);
+            let content = guest.read(0, 16 * MIB);
+            for number in (0..5).map(|turn| (first + 2 * turn) % 5) {
+                say("delete-snapshot", served.socket(), &[&format!("s{number}"), "--wait"]);
+            }
+            await_merged(volume.directory());
+            assert!(guest.read(0, 16 * MIB) == content && used_kib(&volume) < 8 * 1024 + 128, "{}", used_kib(&volume));
+        }
+    }
 }

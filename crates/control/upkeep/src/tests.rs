@@ -467,25 +467,29 @@ fn copy_stays_that_is_later_than_the_deletion_of_its_volume() {
     assert_eq!(bench.plan(1).leftovers, []);
 }
 
-/// The controller of a cluster writes to the API server only for a task or for a volume with remarks.
-#[test]
-fn large_site_has_nothing_to_say_at_rest_and_only_of_a_lost_nodes_volumes_afterwards() {
-    let nodes: Vec<String> = (0..1000).map(|node| format!("n{node}")).collect();
-    let mut bench = Bench::new(&nodes.join(" "));
-    let mut random = fastrand::Rng::with_seed(1);
-    let mut on_lost_node = 0;
-    for _ in 0..100_000 {
-        let first = random.usize(..1000);
-        let chosen = [first, (first + random.usize(1..500)) % 1000, (first + random.usize(500..1000)) % 1000];
-        on_lost_node += usize::from(chosen.contains(&0));
-        bench.add(&chosen.map(|node| nodes[node].as_str()).join(" "));
+mod tier_long {
+    use super::*;
+
+    /// The controller of a cluster writes to the API server only for a task or for a volume with remarks.
+    #[test]
+    fn large_site_has_nothing_to_say_at_rest_and_only_of_a_lost_nodes_volumes_afterwards() {
+        let nodes: Vec<String> = (0..1000).map(|node| format!("n{node}")).collect();
+        let mut bench = Bench::new(&nodes.join(" "));
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut on_lost_node = 0;
+        for _ in 0..100_000 {
+            let first = random.usize(..1000);
+            let chosen = [first, (first + random.usize(1..500)) % 1000, (first + random.usize(500..1000)) % 1000];
+            on_lost_node += usize::from(chosen.contains(&0));
+            bench.add(&chosen.map(|node| nodes[node].as_str()).join(" "));
+        }
+        let with_remarks = |plan: &Plan| plan.health.values().filter(|health| !health.remarks().is_empty()).count();
+        let plan = bench.plan(0);
+        assert_eq!((with_remarks(&plan), plan.tasks.len(), plan.leftovers.len(), plan.is_busy), (0, 0, 0, false));
+        bench.delete("n0");
+        let began = std::time::Instant::now();
+        let plan = bench.plan(1);
+        println!("{on_lost_node} volumes have lost a copy, and the round took {:?}", began.elapsed());
+        assert_eq!((with_remarks(&plan), plan.tasks.len()), (on_lost_node, on_lost_node));
     }
-    let with_remarks = |plan: &Plan| plan.health.values().filter(|health| !health.remarks().is_empty()).count();
-    let plan = bench.plan(0);
-    assert_eq!((with_remarks(&plan), plan.tasks.len(), plan.leftovers.len(), plan.is_busy), (0, 0, 0, false));
-    bench.delete("n0");
-    let began = std::time::Instant::now();
-    let plan = bench.plan(1);
-    println!("{on_lost_node} volumes have lost a copy, and the round took {:?}", began.elapsed());
-    assert_eq!((with_remarks(&plan), plan.tasks.len()), (on_lost_node, on_lost_node));
 }

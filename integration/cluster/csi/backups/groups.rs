@@ -74,81 +74,85 @@ fn disks_of_a_vm_are_frozen_backed_up_and_restored_together() {
     assert_eq!(String::from_utf8(marks.stdout).unwrap().lines().count(), 5);
 }
 
-#[test]
-fn pvcs_of_a_pod_stay_a_group_without_it_and_a_label_joins_others() {
-    let folder = folder_with_target();
-    let mut fixture = Fixture::start();
-    (0..2).for_each(|node| drop(fixture.start_node_as_kubelet(node)));
-    let site = Site::start(&fixture, folder.path());
-    let cluster = site.platform.cluster;
-    let vms = site.platform.controller.namespace("vms");
-    let [data, log, far] = ["data", "log", "far"].map(|pvc| site.provision_small(&vms, pvc));
-    let volumes = ["data", "log"].map(|pvc| json!({"name": pvc, "persistentVolumeClaim": {"claimName": pvc}}));
-    cluster.create(&json!({
-        "apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": vms, "name": "db-0"},
-        "spec": {"nodeName": name(0), "containers": [{"name": "a", "image": "a"}], "volumes": volumes},
-    }));
-    let guests = [&data, &log].map(|volume| site.boot(0, volume));
-    let _far = site.boot(1, &far);
-    [&data, &log].into_iter().for_each(|volume| site.await_user(volume, "pod/db-0"));
-    (0..2).for_each(|node| site.await_desk(node));
-    let night = format!("pvcs target --namespace {vms} --key-is-saved --keep-last 1");
-    while_counting(guests, || drop(succeed(&mut site.backup(&night))));
-    let restored = site.platform.controller.namespace("restored");
-    site.restore(&format!("restore-pvcs {vms} target --namespace {restored}"));
-    assert_is_one_instant(["data", "log"].map(|pvc| site.count_in(&restored, pvc)));
-    assert_eq!(site.group_sizes(), [2, 2]);
+mod tier_long {
+    use super::*;
 
-    cluster.kubectl(&["-n", &vms, "label", "pvc", "--all", "sealblk.io/backup-group=shop"]);
-    assert!(fail(&mut site.backup(&night)).contains("is in use on another host than the others"));
-    let later = site.platform.controller.namespace("later");
-    let said =
-        String::from_utf8(site.restore(&format!("restore-pvcs {vms} target --namespace {later}")).stderr).unwrap();
-    assert!(said.contains(&format!("Their last common instant is {vms}/log@")), "{said}");
+    #[test]
+    fn pvcs_of_a_pod_stay_a_group_without_it_and_a_label_joins_others() {
+        let folder = folder_with_target();
+        let mut fixture = Fixture::start();
+        (0..2).for_each(|node| drop(fixture.start_node_as_kubelet(node)));
+        let site = Site::start(&fixture, folder.path());
+        let cluster = site.platform.cluster;
+        let vms = site.platform.controller.namespace("vms");
+        let [data, log, far] = ["data", "log", "far"].map(|pvc| site.provision_small(&vms, pvc));
+        let volumes = ["data", "log"].map(|pvc| json!({"name": pvc, "persistentVolumeClaim": {"claimName": pvc}}));
+        cluster.create(&json!({
+            "apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": vms, "name": "db-0"},
+            "spec": {"nodeName": name(0), "containers": [{"name": "a", "image": "a"}], "volumes": volumes},
+        }));
+        let guests = [&data, &log].map(|volume| site.boot(0, volume));
+        let _far = site.boot(1, &far);
+        [&data, &log].into_iter().for_each(|volume| site.await_user(volume, "pod/db-0"));
+        (0..2).for_each(|node| site.await_desk(node));
+        let night = format!("pvcs target --namespace {vms} --key-is-saved --keep-last 1");
+        while_counting(guests, || drop(succeed(&mut site.backup(&night))));
+        let restored = site.platform.controller.namespace("restored");
+        site.restore(&format!("restore-pvcs {vms} target --namespace {restored}"));
+        assert_is_one_instant(["data", "log"].map(|pvc| site.count_in(&restored, pvc)));
+        assert_eq!(site.group_sizes(), [2, 2]);
 
-    cluster.kubectl(&["-n", &vms, "delete", "pod", "db-0", "--force"]);
-    for volume in [&data, &log] {
-        fixture.node(0).succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&volume.id));
-    }
-    succeed(&mut site.backup(&night));
-    assert_eq!(site.group_sizes(), [3, 3, 3]);
-    cluster.kubectl(&["-n", &vms, "label", "pvc", "--all", "sealblk.io/backup-group-"]);
-    succeed(&mut site.backup(&night));
-    assert_eq!(site.group_sizes().iter().filter(|size| **size == 2).count(), 2);
-}
-
-#[test]
-fn instant_outlasts_an_interrupted_restore_and_a_lost_persistent_volume() {
-    let folder = folder_with_target();
-    let mut fixture = Fixture::start();
-    fixture.start_node_as_kubelet(0);
-    let site = Site::start(&fixture, folder.path());
-    let cluster = site.platform.cluster;
-    let vms = site.platform.controller.namespace("vms");
-    let [data, log] = ["data", "log"].map(|pvc| site.provision_small(&vms, pvc));
-    let guests = [&data, &log].map(|volume| site.boot(0, volume));
-    site.await_desk(0);
-    let night = format!("pvcs target --namespace {vms} --key-is-saved --keep-last 1");
-    let restored = site.platform.controller.namespace("restored");
-    let restore = format!("restore-pvcs {vms} target --namespace {restored}");
-
-    while_counting(guests, || {
-        let said = String::from_utf8(succeed(&mut site.backup(&night)).stderr).unwrap();
-        assert!(said.contains(&format!("{vms}/data is backed up by itself")), "{said}");
         cluster.kubectl(&["-n", &vms, "label", "pvc", "--all", "sealblk.io/backup-group=shop"]);
-        succeed(&mut site.backup(&night));
-        // This command holds both backups, and restores none. The next one stands for its first half.
-        fail(&mut site.backup(&format!("restore-pvcs {vms} target --namespace missing")));
-        site.restore(&format!("restore-pvcs {vms}/data target --namespace {restored}"));
-        succeed(&mut site.backup(&night));
-    });
-    site.restore(&restore);
-    assert_is_one_instant(["data", "log"].map(|pvc| site.count_in(&restored, pvc)));
+        assert!(fail(&mut site.backup(&night)).contains("is in use on another host than the others"));
+        let later = site.platform.controller.namespace("later");
+        let said =
+            String::from_utf8(site.restore(&format!("restore-pvcs {vms} target --namespace {later}")).stderr).unwrap();
+        assert!(said.contains(&format!("Their last common instant is {vms}/log@")), "{said}");
 
-    cluster.kubectl(&["delete", "pv", &log.name, "--wait=false"]);
-    cluster.kubectl(&["patch", "pv", &log.name, "--type=merge", "-p", r#"{"metadata":{"finalizers":null}}"#]);
-    assert!(fail(&mut site.backup(&night)).contains("does not exist"));
-    assert_eq!(site.group_sizes(), [2; 5]);
+        cluster.kubectl(&["-n", &vms, "delete", "pod", "db-0", "--force"]);
+        for volume in [&data, &log] {
+            fixture.node(0).succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&volume.id));
+        }
+        succeed(&mut site.backup(&night));
+        assert_eq!(site.group_sizes(), [3, 3, 3]);
+        cluster.kubectl(&["-n", &vms, "label", "pvc", "--all", "sealblk.io/backup-group-"]);
+        succeed(&mut site.backup(&night));
+        assert_eq!(site.group_sizes().iter().filter(|size| **size == 2).count(), 2);
+    }
+
+    #[test]
+    fn instant_outlasts_an_interrupted_restore_and_a_lost_persistent_volume() {
+        let folder = folder_with_target();
+        let mut fixture = Fixture::start();
+        fixture.start_node_as_kubelet(0);
+        let site = Site::start(&fixture, folder.path());
+        let cluster = site.platform.cluster;
+        let vms = site.platform.controller.namespace("vms");
+        let [data, log] = ["data", "log"].map(|pvc| site.provision_small(&vms, pvc));
+        let guests = [&data, &log].map(|volume| site.boot(0, volume));
+        site.await_desk(0);
+        let night = format!("pvcs target --namespace {vms} --key-is-saved --keep-last 1");
+        let restored = site.platform.controller.namespace("restored");
+        let restore = format!("restore-pvcs {vms} target --namespace {restored}");
+
+        while_counting(guests, || {
+            let said = String::from_utf8(succeed(&mut site.backup(&night)).stderr).unwrap();
+            assert!(said.contains(&format!("{vms}/data is backed up by itself")), "{said}");
+            cluster.kubectl(&["-n", &vms, "label", "pvc", "--all", "sealblk.io/backup-group=shop"]);
+            succeed(&mut site.backup(&night));
+            // This command holds both backups, and restores none. The next one stands for its first half.
+            fail(&mut site.backup(&format!("restore-pvcs {vms} target --namespace missing")));
+            site.restore(&format!("restore-pvcs {vms}/data target --namespace {restored}"));
+            succeed(&mut site.backup(&night));
+        });
+        site.restore(&restore);
+        assert_is_one_instant(["data", "log"].map(|pvc| site.count_in(&restored, pvc)));
+
+        cluster.kubectl(&["delete", "pv", &log.name, "--wait=false"]);
+        cluster.kubectl(&["patch", "pv", &log.name, "--type=merge", "-p", r#"{"metadata":{"finalizers":null}}"#]);
+        assert!(fail(&mut site.backup(&night)).contains("does not exist"));
+        assert_eq!(site.group_sizes(), [2; 5]);
+    }
 }
 
 impl Site<'_> {

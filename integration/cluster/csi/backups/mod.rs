@@ -43,39 +43,6 @@ struct Site<'a> {
 }
 
 #[test]
-fn pvcs_of_every_kind_come_back_in_a_new_cluster() {
-    let saved = back_up_first_cluster();
-    saved_key_is_checked_without_a_cluster(&saved);
-    let fixture = Fixture::start();
-    let site = Site::start(&fixture, saved.folder.path());
-    let vms = &saved.namespace;
-    let restore_all = format!("restore-pvcs {vms} target");
-    assert!(fail(&mut site.backup(&restore_all)).contains(&format!("there is no namespace {vms}")));
-    site.platform.cluster.kubectl(&["create", "namespace", vms]);
-    assert!(fail(&mut site.backup(&restore_all)).contains("Restore the Secret storageos-namespace-key"));
-    site.run_page("kubernetes/backup.md", "give it that key before it gets any PVC", vms);
-
-    interrupted_restores_show_no_pvc(&site, &saved);
-    let said = printed(&site.restore(&restore_all));
-    assert_eq!(said.lines().filter(|line| line.starts_with("restored ")).count(), 3, "{said}");
-    assert!(said.contains(&format!("an earlier command has restored {vms}/disk@")), "{said}");
-    for (name, kind, content) in [
-        ("disk", "disk", changed()),
-        ("clone", "disk", original()),
-        ("files", "ext4", original()),
-        ("block", "block", original()),
-    ] {
-        site.assert_restored((vms, name), kind, &content);
-    }
-    assert_eq!(site.platform.cluster.get(vms, "pvc/files")["metadata"]["labels"]["app"], "db");
-    wait_until("the end of the helpers", || {
-        site.platform.cluster.get(SYSTEM, "pvc")["items"] == json!([]) && site.platform.keys(SYSTEM).is_empty()
-    });
-    older_backup_is_restored_beside_the_pvc(&site, &saved);
-    what_a_restore_leaves_out_has_its_own_exit_status(&site, &saved);
-}
-
-#[test]
 fn thin_pvc_with_an_unmet_label_comes_back_while_a_node_is_cordoned() {
     let folder = folder_with_target();
     let fixture = Fixture::start_upkept(&[]);
@@ -166,46 +133,90 @@ fn pvc_comes_back_with_the_copies_and_the_mode_that_a_command_has_set() {
     fixture.await_whole(&refilled, 3);
 }
 
-/// The archive `pvc-backups` of each release has a target, and the key of the namespace.
-#[test]
-fn pvcs_come_back_from_stored_backups_up_to_the_last_release() {
-    let archives = releases::archives(STORED_BACKUPS);
-    let fixture = Fixture::start();
-    let folder = TempDir::new().unwrap();
-    let site = Site::start(&fixture, folder.path());
-    for stored in archives {
-        archive::unpack(&stored, folder.path());
-        let from = fs::read_to_string(folder.path().join("namespace")).unwrap();
-        let key = folder.path().join(format!("{from}.key"));
-        let to = site.platform.controller.namespace("restored");
-        site.restore(&format!("restore-pvcs {from} target --namespace {to} --namespace-key file:{}", key.display()));
-        site.assert_restored((&to, "disk"), "disk", &stored_content());
-        assert_eq!(site.platform.cluster.get(&to, "pvc/disk")["metadata"]["labels"]["app"], "db");
-        fs::remove_dir_all(folder.path().join("target")).unwrap();
+mod tier_upgrade {
+    use super::*;
+
+    /// The archive `pvc-backups` of each release has a target, and the key of the namespace.
+    #[test]
+    fn pvcs_come_back_from_stored_backups_up_to_the_last_release() {
+        let archives = releases::archives(STORED_BACKUPS);
+        let fixture = Fixture::start();
+        let folder = TempDir::new().unwrap();
+        let site = Site::start(&fixture, folder.path());
+        for stored in archives {
+            archive::unpack(&stored, folder.path());
+            let from = fs::read_to_string(folder.path().join("namespace")).unwrap();
+            let key = folder.path().join(format!("{from}.key"));
+            let to = site.platform.controller.namespace("restored");
+            site.restore(&format!(
+                "restore-pvcs {from} target --namespace {to} --namespace-key file:{}",
+                key.display()
+            ));
+            site.assert_restored((&to, "disk"), "disk", &stored_content());
+            assert_eq!(site.platform.cluster.get(&to, "pvc/disk")["metadata"]["labels"]["app"], "db");
+            fs::remove_dir_all(folder.path().join("target")).unwrap();
+        }
     }
 }
 
-/// `integration/upgrade/stored/make` runs this with the program of a release, and keeps the archive by `STORE_IN`.
-#[test]
-fn pvc_backups_to_store_can_be_made() {
-    let folder = folder_with_target();
-    let fixture = Fixture::start();
-    let site = Site::start(&fixture, folder.path());
-    let vms = site.platform.controller.namespace("vms");
-    fs::write(folder.path().join("namespace"), &vms).unwrap();
-    let spec = json!({"resources": {"requests": {"storage": SIZE_BYTES.to_string()}}});
-    let claim = site.platform.claim((&vms, "disk"), &json!({"labels": {"app": "db"}}), &spec);
-    let disk = site.platform.sidecars().provision(&claim);
-    fixture.import(&disk.id, &stored_content());
-    site.run_page("kubernetes/backup.md", "## 3. Save the key", &vms);
-    site.platform.cluster.kubectl(&["label", "namespace", &vms, "sealblk.io/backup=true"]);
-    let said = printed(&succeed(&mut site.backup("pvcs target")));
-    assert!(said.contains("/disk@"), "{said}");
+mod tier_long {
+    use super::*;
 
-    let Some(release) = env::var_os("STORE_IN") else { return };
-    let stored = archive::of(Path::new(&release), STORED_BACKUPS);
-    if !stored.exists() {
-        archive::pack(folder.path(), &stored);
+    #[test]
+    fn pvcs_of_every_kind_come_back_in_a_new_cluster() {
+        let saved = back_up_first_cluster();
+        saved_key_is_checked_without_a_cluster(&saved);
+        let fixture = Fixture::start();
+        let site = Site::start(&fixture, saved.folder.path());
+        let vms = &saved.namespace;
+        let restore_all = format!("restore-pvcs {vms} target");
+        assert!(fail(&mut site.backup(&restore_all)).contains(&format!("there is no namespace {vms}")));
+        site.platform.cluster.kubectl(&["create", "namespace", vms]);
+        assert!(fail(&mut site.backup(&restore_all)).contains("Restore the Secret storageos-namespace-key"));
+        site.run_page("kubernetes/backup.md", "give it that key before it gets any PVC", vms);
+
+        interrupted_restores_show_no_pvc(&site, &saved);
+        let said = printed(&site.restore(&restore_all));
+        assert_eq!(said.lines().filter(|line| line.starts_with("restored ")).count(), 3, "{said}");
+        assert!(said.contains(&format!("an earlier command has restored {vms}/disk@")), "{said}");
+        for (name, kind, content) in [
+            ("disk", "disk", changed()),
+            ("clone", "disk", original()),
+            ("files", "ext4", original()),
+            ("block", "block", original()),
+        ] {
+            site.assert_restored((vms, name), kind, &content);
+        }
+        assert_eq!(site.platform.cluster.get(vms, "pvc/files")["metadata"]["labels"]["app"], "db");
+        wait_until("the end of the helpers", || {
+            site.platform.cluster.get(SYSTEM, "pvc")["items"] == json!([]) && site.platform.keys(SYSTEM).is_empty()
+        });
+        older_backup_is_restored_beside_the_pvc(&site, &saved);
+        what_a_restore_leaves_out_has_its_own_exit_status(&site, &saved);
+    }
+
+    /// `integration/upgrade/stored/make` runs this with the program of a release, and keeps the archive by `STORE_IN`.
+    #[test]
+    fn pvc_backups_to_store_can_be_made() {
+        let folder = folder_with_target();
+        let fixture = Fixture::start();
+        let site = Site::start(&fixture, folder.path());
+        let vms = site.platform.controller.namespace("vms");
+        fs::write(folder.path().join("namespace"), &vms).unwrap();
+        let spec = json!({"resources": {"requests": {"storage": SIZE_BYTES.to_string()}}});
+        let claim = site.platform.claim((&vms, "disk"), &json!({"labels": {"app": "db"}}), &spec);
+        let disk = site.platform.sidecars().provision(&claim);
+        fixture.import(&disk.id, &stored_content());
+        site.run_page("kubernetes/backup.md", "## 3. Save the key", &vms);
+        site.platform.cluster.kubectl(&["label", "namespace", &vms, "sealblk.io/backup=true"]);
+        let said = printed(&succeed(&mut site.backup("pvcs target")));
+        assert!(said.contains("/disk@"), "{said}");
+
+        let Some(release) = env::var_os("STORE_IN") else { return };
+        let stored = archive::of(Path::new(&release), STORED_BACKUPS);
+        if !stored.exists() {
+            archive::pack(folder.path(), &stored);
+        }
     }
 }
 

@@ -20,17 +20,6 @@ use crate::csi::sidecars::text;
 use crate::kubernetes::controller::SYSTEM;
 use crate::volumes::fixture::{NODES, fail, succeed};
 
-#[test]
-fn keys_in_secrets_are_proven_and_pair_volumes_with_their_copies() {
-    play_and(&[Create(0, Form::Clear, Policy::Delete), Create(2, Form::Clear, Policy::Delete)], |run| {
-        await_finding(run, "cluster-key-unsaved");
-        copies_of_an_earlier_release_are_paired_by_their_keys(run);
-        lost_authority_fails(run);
-        last_backup_that_the_saved_key_opens_stays(run);
-        lost_secrets_fail(run);
-    });
-}
-
 fn copies_of_an_earlier_release_are_paired_by_their_keys(run: &mut Run<'_>) {
     let fixture = run.platform.fixture;
     for pvc in [0, 2] {
@@ -85,95 +74,117 @@ fn last_backup_that_the_saved_key_opens_stays(run: &mut Run<'_>) {
     assert_eq!(printed(&succeed(&mut verify)).matches(": ok").count(), 2);
 }
 
-#[test]
-fn key_that_was_proven_after_the_last_backup_outlasts_the_next_rotation() {
-    play_and(&[Create(0, Form::Clear, Policy::Delete)], |run| {
-        succeed(run.backup_job().arg("--key-is-saved"));
-        run.rotate_namespace_key(0);
-        succeed(run.backup_job().arg("--key-is-saved"));
-        let mut verify = verify_with_present_key(run, "second.key");
-        succeed(&mut verify);
+mod tier_upgrade {
+    use super::*;
 
-        run.rotate_namespace_key(0);
-        run.write(0);
-        succeed(run.backup_job().arg("--key-is-saved"));
-        assert_eq!(printed(&succeed(&mut verify)).matches(": ok").count(), 2);
-    });
+    #[test]
+    fn key_that_was_replaced_under_the_last_release_outlasts_a_prune() {
+        play_and(&[Create(0, Form::Clear, Policy::Delete)], |run| {
+            let mut verify = verify_with_present_key(run, "first.key");
+            let mut earlier_job = Command::new(releases::program());
+            earlier_job.args(["backup", "pvcs", "--key-is-saved"]).arg(run.story.path("target"));
+            earlier_job.env("KUBECONFIG", run.platform.cluster.kubeconfig(SYSTEM, "sealblk-backup"));
+            earlier_job.current_dir(verify.get_current_dir().expect("the folder of the certificates"));
+            run.platform.fixture.cluster.identify(NODES, &mut earlier_job);
+            for _ in 0..2 {
+                succeed(&mut earlier_job);
+                run.rotate_namespace_key(0);
+            }
+            succeed(&mut earlier_job);
+
+            succeed(run.tools(&["backup", "prune", "--keep-last=1"]).arg(run.story.path("target")));
+            succeed(run.backup_job().arg("--key-is-saved"));
+            let said = printed(&succeed(&mut verify));
+            assert!(said.contains("this key is NOT proven") && said.matches(": ok").count() == 1, "{said}");
+
+            succeed(&mut verify_with_present_key(run, "third.key"));
+            succeed(&mut run.backup_job());
+            assert!(fail(&mut verify).contains("another key"), "a rotation ends the use of the earlier key");
+        });
+    }
 }
 
-#[test]
-fn option_confirms_no_key_that_has_replaced_the_first_one() {
-    play_and(&[Create(0, Form::Clear, Policy::Delete)], |run| {
-        let mut by_hand = run.tools(&["backup", "create", "even/disk-0"]);
-        run.platform.fixture.cluster.identify(NODES, by_hand.arg(run.story.path("target")));
-        let said = printed(&succeed(&mut by_hand));
-        assert!(said.contains("`sealblk backup pvcs` stores the key"), "{said}");
+mod tier_long {
+    use super::*;
 
-        let mut verify = verify_with_present_key(run, "first.key");
-        succeed(&mut run.backup_job());
-        run.rotate_namespace_key(0);
-        for _ in 0..2 {
+    #[test]
+    fn keys_in_secrets_are_proven_and_pair_volumes_with_their_copies() {
+        play_and(&[Create(0, Form::Clear, Policy::Delete), Create(2, Form::Clear, Policy::Delete)], |run| {
+            await_finding(run, "cluster-key-unsaved");
+            copies_of_an_earlier_release_are_paired_by_their_keys(run);
+            lost_authority_fails(run);
+            last_backup_that_the_saved_key_opens_stays(run);
+            lost_secrets_fail(run);
+        });
+    }
+
+    #[test]
+    fn key_that_was_proven_after_the_last_backup_outlasts_the_next_rotation() {
+        play_and(&[Create(0, Form::Clear, Policy::Delete)], |run| {
+            succeed(run.backup_job().arg("--key-is-saved"));
+            run.rotate_namespace_key(0);
+            succeed(run.backup_job().arg("--key-is-saved"));
+            let mut verify = verify_with_present_key(run, "second.key");
+            succeed(&mut verify);
+
+            run.rotate_namespace_key(0);
             run.write(0);
+            succeed(run.backup_job().arg("--key-is-saved"));
+            assert_eq!(printed(&succeed(&mut verify)).matches(": ok").count(), 2);
+        });
+    }
+
+    #[test]
+    fn option_confirms_no_key_that_has_replaced_the_first_one() {
+        play_and(&[Create(0, Form::Clear, Policy::Delete)], |run| {
+            let mut by_hand = run.tools(&["backup", "create", "even/disk-0"]);
+            run.platform.fixture.cluster.identify(NODES, by_hand.arg(run.story.path("target")));
+            let said = printed(&succeed(&mut by_hand));
+            assert!(said.contains("`sealblk backup pvcs` stores the key"), "{said}");
+
+            let mut verify = verify_with_present_key(run, "first.key");
+            succeed(&mut run.backup_job());
+            run.rotate_namespace_key(0);
+            for _ in 0..2 {
+                run.write(0);
+                let said = printed(&succeed(run.backup_job().arg("--key-is-saved")));
+                assert!(said.contains("has another key than the one that was saved"), "{said}");
+            }
+            succeed(&mut verify);
+        });
+    }
+
+    #[test]
+    fn option_proves_no_key_and_an_empty_target_hides_no_change() {
+        play_and(&[Create(0, Form::Clear, Policy::Delete)], |run| {
+            let unproven = "no saved key was seen to open its backups";
+            succeed(run.backup_job().arg("--key-is-saved"));
+            await_finding(run, unproven);
+            succeed(&mut verify_with_present_key(run, "first.key"));
+            succeed(run.backup_job().arg("--key-is-saved"));
+            await_proof(run.platform.cluster, &run.story.disks[&0].volume.name, "BackupProven", "True Proven");
+            assert!(!printed(&run.status()).contains(unproven));
+
+            run.rotate_namespace_key(0);
+            succeed(run.backup_job().arg("--key-is-saved"));
+            fs::rename(run.story.path("target"), run.story.path("old-target")).unwrap();
+            fs::create_dir(run.story.path("target")).unwrap();
             let said = printed(&succeed(run.backup_job().arg("--key-is-saved")));
             assert!(said.contains("has another key than the one that was saved"), "{said}");
-        }
-        succeed(&mut verify);
-    });
-}
+            await_failure(run, "its newest backup is not under the namespace key that was saved");
+        });
+    }
 
-#[test]
-fn option_proves_no_key_and_an_empty_target_hides_no_change() {
-    play_and(&[Create(0, Form::Clear, Policy::Delete)], |run| {
-        let unproven = "no saved key was seen to open its backups";
-        succeed(run.backup_job().arg("--key-is-saved"));
-        await_finding(run, unproven);
-        succeed(&mut verify_with_present_key(run, "first.key"));
-        succeed(run.backup_job().arg("--key-is-saved"));
-        await_proof(run.platform.cluster, &run.story.disks[&0].volume.name, "BackupProven", "True Proven");
-        assert!(!printed(&run.status()).contains(unproven));
-
-        run.rotate_namespace_key(0);
-        succeed(run.backup_job().arg("--key-is-saved"));
-        fs::rename(run.story.path("target"), run.story.path("old-target")).unwrap();
-        fs::create_dir(run.story.path("target")).unwrap();
-        let said = printed(&succeed(run.backup_job().arg("--key-is-saved")));
-        assert!(said.contains("has another key than the one that was saved"), "{said}");
-        await_failure(run, "its newest backup is not under the namespace key that was saved");
-    });
-}
-
-#[test]
-fn key_that_was_replaced_under_the_last_release_outlasts_a_prune() {
-    play_and(&[Create(0, Form::Clear, Policy::Delete)], |run| {
-        let mut verify = verify_with_present_key(run, "first.key");
-        let mut earlier_job = Command::new(releases::program());
-        earlier_job.args(["backup", "pvcs", "--key-is-saved"]).arg(run.story.path("target"));
-        earlier_job.env("KUBECONFIG", run.platform.cluster.kubeconfig(SYSTEM, "sealblk-backup"));
-        earlier_job.current_dir(verify.get_current_dir().expect("the folder of the certificates"));
-        run.platform.fixture.cluster.identify(NODES, &mut earlier_job);
-        for _ in 0..2 {
-            succeed(&mut earlier_job);
-            run.rotate_namespace_key(0);
-        }
-        succeed(&mut earlier_job);
-
-        succeed(run.tools(&["backup", "prune", "--keep-last=1"]).arg(run.story.path("target")));
-        succeed(run.backup_job().arg("--key-is-saved"));
-        let said = printed(&succeed(&mut verify));
-        assert!(said.contains("this key is NOT proven") && said.matches(": ok").count() == 1, "{said}");
-
-        succeed(&mut verify_with_present_key(run, "third.key"));
-        succeed(&mut run.backup_job());
-        assert!(fail(&mut verify).contains("another key"), "a rotation ends the use of the earlier key");
-    });
-}
-
-#[test]
-fn first_saved_file_opens_the_backups_of_a_retained_volume_after_a_rotation() {
-    play_and(&[Create(0, Form::Wrapped, Policy::Retain), BackUp, RotateNamespaceKey(0), Delete(0), SaveKey], |run| {
-        let mut verify = run.tools(&["backup", "verify", "--wrapping-key"]);
-        succeed(verify.arg(run.story.path("saved.key")).arg(run.story.path("target")));
-    });
+    #[test]
+    fn first_saved_file_opens_the_backups_of_a_retained_volume_after_a_rotation() {
+        play_and(
+            &[Create(0, Form::Wrapped, Policy::Retain), BackUp, RotateNamespaceKey(0), Delete(0), SaveKey],
+            |run| {
+                let mut verify = run.tools(&["backup", "verify", "--wrapping-key"]);
+                succeed(verify.arg(run.story.path("saved.key")).arg(run.story.path("target")));
+            },
+        );
+    }
 }
 
 /// Saves the key of the namespace `even` in a file, and returns the command that proves it.

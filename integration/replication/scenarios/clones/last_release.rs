@@ -8,14 +8,18 @@ use support::releases;
 
 use super::{DISKLESS, ask, count_copies, start, stop};
 
-#[test]
-fn clone_is_begun_by_the_last_release_and_filled_by_this_one() {
-    clone_and_fill(&releases::program(), Path::new(sealblk_program()));
-}
+mod tier_upgrade {
+    use super::*;
 
-#[test]
-fn clone_is_begun_by_this_release_and_filled_by_the_last_one() {
-    clone_and_fill(Path::new(sealblk_program()), &releases::program());
+    #[test]
+    fn clone_is_begun_by_the_last_release_and_filled_by_this_one() {
+        clone_and_fill(&releases::program(), Path::new(sealblk_program()));
+    }
+
+    #[test]
+    fn clone_is_begun_by_this_release_and_filled_by_the_last_one() {
+        clone_and_fill(Path::new(sealblk_program()), &releases::program());
+    }
 }
 
 /// The program `first` makes and writes a clone, whose parent the program `second` serves. Then `second` takes the clone over.

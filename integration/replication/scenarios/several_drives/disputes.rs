@@ -11,99 +11,107 @@ use view_store::{FileViews, Swap, ViewStore};
 
 use super::*;
 
-#[test]
-fn copy_with_the_last_writes_before_a_crash_is_kept_on_another_node() {
-    assert_kept_after(|_, _| ());
+mod tier_system {
+    use super::*;
+
+    #[test]
+    fn copy_with_the_last_writes_before_a_crash_is_kept_on_another_node() {
+        assert_kept_after(|_, _| ());
+    }
+
+    #[test]
+    fn copy_with_the_last_writes_before_a_crash_keeps_hosts_from_going_back() {
+        let drive = Drive::new();
+        let mut site = start("");
+        let disk = crash_and_lose(&mut site, &drive);
+        let service = site.serve(0, &disk);
+        Guest::connect(&service.socket).read(0, 4096);
+        assert!(go_back(&site).contains("does not protect the copy on node-c"));
+        let status = site.command_as_installed(1, "status").output().unwrap();
+        assert!(String::from_utf8_lossy(&status.stdout).contains("keep the drive of node-c"), "{status:?}");
+
+        site.kill(NODE);
+        site.run(&format!("volume remove-member {} node-c", service.socket.display()));
+        assert!(go_back(&site).contains("FIRST bring node-c and its drive back"));
+        let _returned = drive.mount_at(&site, A);
+        site.boot(NODE);
+        wait_until("the advice to clean", || {
+            go_back(&site).contains("FIRST run `sealblk replica clean --given-up` on node-c")
+        });
+        site.run("replica clean node-c --given-up --yes");
+        wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
+    }
+
+    #[test]
+    fn host_can_go_back_when_the_copy_has_finished_its_resync() {
+        let drive = Drive::new();
+        let mut site = start("");
+        let disk = crash_and_lose(&mut site, &drive);
+        let service = site.serve(0, &disk);
+        Guest::connect(&service.socket).read(0, 4096);
+        service.process.signal(Signal::STOP);
+        let _returned = drive.mount_at(&site, A);
+        wait_until("the advice to wait", || go_back(&site).contains("FIRST let that copy finish its resync"));
+        service.process.signal(Signal::CONT);
+        wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
+    }
+
+    #[test]
+    fn unfinished_comparison_keeps_hosts_from_going_back() {
+        let site = start("");
+        let disk = site.create("vm", 16 * MIB);
+        store_as_uncompared(&site, &disk);
+        assert!(go_back(&site).contains("FIRST serve the disk"));
+        let _service = site.serve(0, &disk);
+        wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
+    }
+
+    #[test]
+    fn diverged_copy_needs_a_choice_before_hosts_go_back() {
+        let site = start("");
+        let disk = site.create("vm", 16 * MIB);
+        edit_view(&site, &disk, |view| {
+            let node = view.members[2].node.clone();
+            view.history.evidence.set_disputed(vec![node.clone()]);
+            view.history.evidence.note_diverged(node);
+        });
+        wait_until("the advice to choose", || go_back(&site).contains("FIRST choose between the diverged copies"));
+    }
 }
 
-#[test]
-fn copy_with_the_last_writes_before_a_crash_outlasts_a_writer_of_release_0_8() {
-    assert_kept_after(take_snapshot_with_release_0_8);
-}
+mod tier_long {
+    use super::*;
 
-#[test]
-fn copy_with_the_last_writes_before_a_crash_keeps_hosts_from_going_back() {
-    let drive = Drive::new();
-    let mut site = start("");
-    let disk = crash_and_lose(&mut site, &drive);
-    let service = site.serve(0, &disk);
-    Guest::connect(&service.socket).read(0, 4096);
-    assert!(go_back(&site).contains("does not protect the copy on node-c"));
-    let status = site.command_as_installed(1, "status").output().unwrap();
-    assert!(String::from_utf8_lossy(&status.stdout).contains("keep the drive of node-c"), "{status:?}");
+    #[test]
+    fn copy_with_the_last_writes_before_a_crash_outlasts_a_writer_of_release_0_8() {
+        assert_kept_after(take_snapshot_with_release_0_8);
+    }
 
-    site.kill(NODE);
-    site.run(&format!("volume remove-member {} node-c", service.socket.display()));
-    assert!(go_back(&site).contains("FIRST bring node-c and its drive back"));
-    let _returned = drive.mount_at(&site, A);
-    site.boot(NODE);
-    wait_until("the advice to clean", || {
-        go_back(&site).contains("FIRST run `sealblk replica clean --given-up` on node-c")
-    });
-    site.run("replica clean node-c --given-up --yes");
-    wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
-}
+    #[test]
+    fn dispute_that_release_0_8_has_dropped_keeps_hosts_from_going_back() {
+        let drive = Drive::new();
+        let mut site = start("");
+        let disk = crash_and_lose(&mut site, &drive);
+        let service = site.serve(0, &disk);
+        Guest::connect(&service.socket).read(0, 4096);
+        service.process.terminate();
+        take_snapshot_with_release_0_8(&site, &disk);
+        assert!(go_back(&site).contains("FIRST bring node-c and its drive back"));
+    }
 
-#[test]
-fn host_can_go_back_when_the_copy_has_finished_its_resync() {
-    let drive = Drive::new();
-    let mut site = start("");
-    let disk = crash_and_lose(&mut site, &drive);
-    let service = site.serve(0, &disk);
-    Guest::connect(&service.socket).read(0, 4096);
-    service.process.signal(Signal::STOP);
-    let _returned = drive.mount_at(&site, A);
-    wait_until("the advice to wait", || go_back(&site).contains("FIRST let that copy finish its resync"));
-    service.process.signal(Signal::CONT);
-    wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
-}
-
-#[test]
-fn dispute_that_release_0_8_has_dropped_keeps_hosts_from_going_back() {
-    let drive = Drive::new();
-    let mut site = start("");
-    let disk = crash_and_lose(&mut site, &drive);
-    let service = site.serve(0, &disk);
-    Guest::connect(&service.socket).read(0, 4096);
-    service.process.terminate();
-    take_snapshot_with_release_0_8(&site, &disk);
-    assert!(go_back(&site).contains("FIRST bring node-c and its drive back"));
-}
-
-#[test]
-fn unfinished_comparison_keeps_hosts_from_going_back() {
-    let site = start("");
-    let disk = site.create("vm", 16 * MIB);
-    store_as_uncompared(&site, &disk);
-    assert!(go_back(&site).contains("FIRST serve the disk"));
-    let _service = site.serve(0, &disk);
-    wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
-}
-
-#[test]
-fn doubts_that_release_0_8_has_dropped_are_restored_by_the_next_claim() {
-    let site = start("");
-    let disk = site.create("vm", 16 * MIB);
-    let evidence = || views_of(&site, &disk).load().unwrap().history.evidence;
-    store_as_uncompared(&site, &disk);
-    take_snapshot_with_release_0_8(&site, &disk);
-    assert!(evidence().has_doubts());
-    let service = site.serve(0, &disk);
-    Guest::connect(&service.socket).read(0, 4096);
-    assert_ne!(evidence().unsettled(), ViewNumber::NONE);
-    wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
-}
-
-#[test]
-fn diverged_copy_needs_a_choice_before_hosts_go_back() {
-    let site = start("");
-    let disk = site.create("vm", 16 * MIB);
-    edit_view(&site, &disk, |view| {
-        let node = view.members[2].node.clone();
-        view.history.evidence.set_disputed(vec![node.clone()]);
-        view.history.evidence.note_diverged(node);
-    });
-    wait_until("the advice to choose", || go_back(&site).contains("FIRST choose between the diverged copies"));
+    #[test]
+    fn doubts_that_release_0_8_has_dropped_are_restored_by_the_next_claim() {
+        let site = start("");
+        let disk = site.create("vm", 16 * MIB);
+        let evidence = || views_of(&site, &disk).load().unwrap().history.evidence;
+        store_as_uncompared(&site, &disk);
+        take_snapshot_with_release_0_8(&site, &disk);
+        assert!(evidence().has_doubts());
+        let service = site.serve(0, &disk);
+        Guest::connect(&service.socket).read(0, 4096);
+        assert_ne!(evidence().unsettled(), ViewNumber::NONE);
+        wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
+    }
 }
 
 fn views_of(site: &Site, disk: &Disk) -> FileViews {

@@ -16,6 +16,8 @@ use support::wait_until;
 use support::workload::{Load, Manner};
 use upkeep::{Step, order_writer};
 
+use super::events::stored_view;
+
 const UPTAKE: &str = "claiming the volume anew";
 
 /// Four nodes, of which the first three have a disk. No upkeep runs yet.
@@ -81,117 +83,123 @@ fn copy_follows_a_writing_guest_in_a_new_site_and_the_old_one_goes() {
     site.kill(3);
 }
 
-#[test]
-fn copy_that_was_moved_away_stays_away_after_a_restart_of_upkeep() {
-    let (mut site, disk) = start("--follow-after 1s");
-    let _drive = prepare_node_d(&mut site);
-    let service = site.serve(3, &disk);
-    site.start_upkeep(3);
-    site.await_all_on([0, 1, 3]);
-    move_copy(&site, &service, 3, 2);
-    site.kill(3);
-    site.boot(3);
+mod tier_system {
+    use super::*;
 
-    // A disk that comes later shows that upkeep has had its chance.
-    let later = site.create("later", MIB);
-    site.serve(3, &later).process.await_line("is to replace");
-    assert_eq!(
-        service.process.said().matches("node-d is to replace").count(),
-        2,
-        "once for each disk in the host's log"
-    );
-    site.kill(3);
-}
+    #[test]
+    fn writer_keeps_to_the_count_and_removes_only_a_copy_that_was_compared() {
+        let (site, disk) = start("");
+        let service = site.serve(0, &disk);
+        let load = start_guest(&service);
+        let order = |repair| order_writer(&service.socket, &Step::Members(repair));
+        let node = |host| name(host).parse().unwrap();
+        let add = |copies| {
+            order(MemberRepair::Add { new: NewMember { node: node(3), address: site.address(3), zone: None }, copies })
+        };
+        let remove = |host, copies| order(MemberRepair::Remove { node: node(host), copies });
+        let compare = |host| {
+            order(MemberRepair::Compare { node: node(host) }).unwrap();
+            wait_until("the comparison", || stored_view(&site, &disk)["upkeep"]["renewal"]["uncompared"].is_null());
+        };
 
-#[test]
-fn writer_takes_up_each_copy_that_a_command_brings() {
-    let (site, disk) = start("");
-    let service = site.serve(3, &disk);
-    let load = start_guest(&service);
-    for _ in 0..2 {
-        move_copy(&site, &service, 2, 3);
-        load.await_that("the writer opens its copy", || holds_copy(&service, &disk));
-        load.await_progress(100);
-        move_copy(&site, &service, 3, 2);
-        load.await_that("the writer closes its copy", || !holds_copy(&service, &disk));
+        add(3).unwrap();
+        assert!(!site.copy(3, &disk).exists());
+        add(4).unwrap();
+        site.await_listed("4/4");
+        assert!(remove(1, 3).unwrap_err().to_string().contains("still needed"));
+        compare(1);
+        wait_until("the removal", || remove(1, 3).is_ok());
+        compare(2);
+        assert!(remove(2, 3).unwrap_err().to_string().contains("still needed"));
+        site.await_all_on([0, 2, 3]);
+        load.finish();
     }
-    load.finish();
 }
 
-#[test]
-fn writer_that_has_started_without_its_drive_takes_up_the_copy_when_the_drive_is_back() {
-    let (mut site, _) = start("");
-    site.kill(2);
-    fs::create_dir(site.path("drive")).unwrap();
-    let _drive = SmallMemory::mount(site.path("drive"), 512 << 20);
-    let place = site.root(2).join("_drives/default/one");
-    fs::create_dir_all(&place).unwrap();
-    let mounted = BindMount::mount(&site.path("drive"), &place);
-    site.start_replica(2);
-    let disk = site.create_with("other", &pattern(1, MIB));
-    site.kill(2);
-    drop(mounted);
-    site.start_replica(2);
-    let service = site.serve(2, &disk);
-    let mut guest = Guest::connect(&service.socket);
-    guest.stay();
-    assert_reads(&mut guest, &pattern(1, MIB));
-    assert!(!holds_copy(&service, &disk));
+mod tier_long {
+    use super::*;
 
-    let _mounted = BindMount::mount(&site.path("drive"), &place);
-    wait_until("the writer opens its copy", || holds_copy(&service, &disk));
-    assert_reads(&mut guest, &pattern(1, MIB));
-    drop(guest);
-    service.process.terminate();
-    site.kill(2);
-}
+    #[test]
+    fn copy_that_was_moved_away_stays_away_after_a_restart_of_upkeep() {
+        let (mut site, disk) = start("--follow-after 1s");
+        let _drive = prepare_node_d(&mut site);
+        let service = site.serve(3, &disk);
+        site.start_upkeep(3);
+        site.await_all_on([0, 1, 3]);
+        move_copy(&site, &service, 3, 2);
+        site.kill(3);
+        site.boot(3);
 
-#[test]
-fn guest_goes_on_if_the_writer_cannot_open_the_new_copy() {
-    let (site, disk) = start("");
-    let read_only = site.path("read-only");
-    fs::create_dir(&read_only).unwrap();
-    let _mounted = BindMount::mount(&site.root(3), &read_only);
-    succeed(std::process::Command::new("mount").args(["-o", "remount,bind,ro"]).arg(&read_only));
-    let file = site.install(3, &disk);
-    settings_edit::rewrite(&file, &[Change::set("root", read_only.display().to_string())]).unwrap();
-    let words = format!("serve --config {}", file.display());
-    let mut service = Writer { process: site.begin(3, &words), socket: site.run_dir(3).join("vm") }.serving();
-    let load = start_guest(&service);
-    move_copy(&site, &service, 2, 3);
-    service.process.await_line("through its replica");
-    load.await_progress(100);
-    site.await_all_on([0, 1, 3]);
-    load.finish();
-}
+        // A disk that comes later shows that upkeep has had its chance.
+        let later = site.create("later", MIB);
+        site.serve(3, &later).process.await_line("is to replace");
+        assert_eq!(
+            service.process.said().matches("node-d is to replace").count(),
+            2,
+            "once for each disk in the host's log"
+        );
+        site.kill(3);
+    }
 
-#[test]
-fn writer_keeps_to_the_count_and_removes_only_a_copy_that_was_compared() {
-    let (site, disk) = start("");
-    let service = site.serve(0, &disk);
-    let load = start_guest(&service);
-    let order = |repair| order_writer(&service.socket, &Step::Members(repair));
-    let node = |host| name(host).parse().unwrap();
-    let add = |copies| {
-        order(MemberRepair::Add { new: NewMember { node: node(3), address: site.address(3), zone: None }, copies })
-    };
-    let remove = |host, copies| order(MemberRepair::Remove { node: node(host), copies });
-    let compare = |host| {
-        order(MemberRepair::Compare { node: node(host) }).unwrap();
-        wait_until("the comparison", || {
-            super::events::stored_view(&site, &disk)["upkeep"]["renewal"]["uncompared"].is_null()
-        });
-    };
+    #[test]
+    fn writer_takes_up_each_copy_that_a_command_brings() {
+        let (site, disk) = start("");
+        let service = site.serve(3, &disk);
+        let load = start_guest(&service);
+        for _ in 0..2 {
+            move_copy(&site, &service, 2, 3);
+            load.await_that("the writer opens its copy", || holds_copy(&service, &disk));
+            load.await_progress(100);
+            move_copy(&site, &service, 3, 2);
+            load.await_that("the writer closes its copy", || !holds_copy(&service, &disk));
+        }
+        load.finish();
+    }
 
-    add(3).unwrap();
-    assert!(!site.copy(3, &disk).exists());
-    add(4).unwrap();
-    site.await_listed("4/4");
-    assert!(remove(1, 3).unwrap_err().to_string().contains("still needed"));
-    compare(1);
-    wait_until("the removal", || remove(1, 3).is_ok());
-    compare(2);
-    assert!(remove(2, 3).unwrap_err().to_string().contains("still needed"));
-    site.await_all_on([0, 2, 3]);
-    load.finish();
+    #[test]
+    fn writer_that_has_started_without_its_drive_takes_up_the_copy_when_the_drive_is_back() {
+        let (mut site, _) = start("");
+        site.kill(2);
+        fs::create_dir(site.path("drive")).unwrap();
+        let _drive = SmallMemory::mount(site.path("drive"), 512 << 20);
+        let place = site.root(2).join("_drives/default/one");
+        fs::create_dir_all(&place).unwrap();
+        let mounted = BindMount::mount(&site.path("drive"), &place);
+        site.start_replica(2);
+        let disk = site.create_with("other", &pattern(1, MIB));
+        site.kill(2);
+        drop(mounted);
+        site.start_replica(2);
+        let service = site.serve(2, &disk);
+        let mut guest = Guest::connect(&service.socket);
+        guest.stay();
+        assert_reads(&mut guest, &pattern(1, MIB));
+        assert!(!holds_copy(&service, &disk));
+
+        let _mounted = BindMount::mount(&site.path("drive"), &place);
+        wait_until("the writer opens its copy", || holds_copy(&service, &disk));
+        assert_reads(&mut guest, &pattern(1, MIB));
+        drop(guest);
+        service.process.terminate();
+        site.kill(2);
+    }
+
+    #[test]
+    fn guest_goes_on_if_the_writer_cannot_open_the_new_copy() {
+        let (site, disk) = start("");
+        let read_only = site.path("read-only");
+        fs::create_dir(&read_only).unwrap();
+        let _mounted = BindMount::mount(&site.root(3), &read_only);
+        succeed(std::process::Command::new("mount").args(["-o", "remount,bind,ro"]).arg(&read_only));
+        let file = site.install(3, &disk);
+        settings_edit::rewrite(&file, &[Change::set("root", read_only.display().to_string())]).unwrap();
+        let words = format!("serve --config {}", file.display());
+        let mut service = Writer { process: site.begin(3, &words), socket: site.run_dir(3).join("vm") }.serving();
+        let load = start_guest(&service);
+        move_copy(&site, &service, 2, 3);
+        service.process.await_line("through its replica");
+        load.await_progress(100);
+        site.await_all_on([0, 1, 3]);
+        load.finish();
+    }
 }

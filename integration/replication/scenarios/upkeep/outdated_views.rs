@@ -15,72 +15,77 @@ use view_store::{FileViews, ViewStore};
 
 use super::events::{idle_disk, start, stored_view};
 
-#[test]
-fn later_copy_outlasts_a_deletion_that_finds_no_copy() {
-    let mut story = Story::until_restore();
-    story.check_deletion_is_refused();
-    story.delete_without_new_node();
-    story.recover_clone();
-}
+mod tier_system {
+    use super::*;
 
-#[test]
-fn later_copy_outlasts_a_deletion_that_finds_an_old_copy_with_higher_view_numbers() {
-    let mut story = Story::until_restore();
-    story.site.kill(NEW_NODE);
-    let old_copy = story.site.copy(story.old_node, &story.parent);
-    copy_folder(&story.site.path("old-copy"), &old_copy);
-    while view_number(&story.site, &story.parent) <= story.later_view {
-        story.site.import(&story.parent, &pattern(3, MIB));
+    #[test]
+    fn later_copy_outlasts_a_deletion_that_finds_no_copy() {
+        let mut story = Story::until_restore();
+        story.check_deletion_is_refused();
+        story.delete_without_new_node();
+        story.recover_clone();
     }
-    story.site.boot(NEW_NODE);
-    story.check_deletion_is_refused();
-    story.delete_without_new_node();
-    story.recover_clone();
-}
 
-#[test]
-fn writer_whose_view_has_the_number_of_an_unseen_deletion_brings_its_volume_back_whole() {
-    let mut site = start("");
-    let disk = disk_with_one_copy(&site);
-    let mut views = FileViews::new(&site.path("views"), disk.id.parse().unwrap(), PATIENCE);
-    let outdated = views.read().unwrap();
-    move_to_new_node(&site, &disk);
-    let service = site.serve(NEW_NODE, &disk);
-    let mut guest = Guest::connect(&service.socket);
-    guest.write(0, &pattern(2, MIB));
-    guest.flush();
-    site.kill(NEW_NODE);
-    let served = views.read().unwrap().number;
+    #[test]
+    fn later_copy_outlasts_a_deletion_that_finds_an_old_copy_with_higher_view_numbers() {
+        let mut story = Story::until_restore();
+        story.site.kill(NEW_NODE);
+        let old_copy = story.site.copy(story.old_node, &story.parent);
+        copy_folder(&story.site.path("old-copy"), &old_copy);
+        while view_number(&story.site, &story.parent) <= story.later_view {
+            story.site.import(&story.parent, &pattern(3, MIB));
+        }
+        story.site.boot(NEW_NODE);
+        story.check_deletion_is_refused();
+        story.delete_without_new_node();
+        story.recover_clone();
+    }
 
-    fs::remove_file(view_file(&site, &disk)).unwrap();
-    views.create(&View { number: ViewNumber(served.0 - 1), ..outdated }).unwrap();
-    site.volume("delete", &disk, " --yes");
-    assert_eq!(views.read().unwrap().number, served);
-    guest.write(0, &pattern(3, MIB));
-    guest.flush();
-    succeed(&mut site.command(NEW_NODE, &format!("volume snapshot {} later", service.socket.display())));
-    drop(guest);
-    service.process.terminate();
+    #[test]
+    fn writer_whose_view_has_the_number_of_an_unseen_deletion_brings_its_volume_back_whole() {
+        let mut site = start("");
+        let disk = disk_with_one_copy(&site);
+        let mut views = FileViews::new(&site.path("views"), disk.id.parse().unwrap(), PATIENCE);
+        let outdated = views.read().unwrap();
+        move_to_new_node(&site, &disk);
+        let service = site.serve(NEW_NODE, &disk);
+        let mut guest = Guest::connect(&service.socket);
+        guest.write(0, &pattern(2, MIB));
+        guest.flush();
+        site.kill(NEW_NODE);
+        let served = views.read().unwrap().number;
 
-    site.boot(NEW_NODE);
-    succeed(&mut site.command(NEW_NODE, &format!("replica clean {} --yes", name(NEW_NODE))));
-    site.assert_has(COMPUTE, &disk, "", &pattern(3, MIB));
-}
+        fs::remove_file(view_file(&site, &disk)).unwrap();
+        views.create(&View { number: ViewNumber(served.0 - 1), ..outdated }).unwrap();
+        site.volume("delete", &disk, " --yes");
+        assert_eq!(views.read().unwrap().number, served);
+        guest.write(0, &pattern(3, MIB));
+        guest.flush();
+        succeed(&mut site.command(NEW_NODE, &format!("volume snapshot {} later", service.socket.display())));
+        drop(guest);
+        service.process.terminate();
 
-#[test]
-fn hold_of_a_clone_stays_that_has_lost_only_its_view() {
-    let site = start("");
-    let parent = disk_with_one_copy(&site);
-    site.volume("snapshot", &parent, "@v1");
-    let clone = site.clone_of(&parent, "vm");
-    site.volume("snapshot", &clone, "@used");
-    fs::remove_file(view_file(&site, &clone)).unwrap();
+        site.boot(NEW_NODE);
+        succeed(&mut site.command(NEW_NODE, &format!("replica clean {} --yes", name(NEW_NODE))));
+        site.assert_has(COMPUTE, &disk, "", &pattern(3, MIB));
+    }
 
-    let refused = fail(&mut site.volume_command(COMPUTE, "gc", &parent, &format!(" --drop-hold {} --yes", clone.id)));
+    #[test]
+    fn hold_of_a_clone_stays_that_has_lost_only_its_view() {
+        let site = start("");
+        let parent = disk_with_one_copy(&site);
+        site.volume("snapshot", &parent, "@v1");
+        let clone = site.clone_of(&parent, "vm");
+        site.volume("snapshot", &clone, "@used");
+        fs::remove_file(view_file(&site, &clone)).unwrap();
 
-    let remedy = refused.split('`').nth(1).and_then(|line| line.strip_prefix("sealblk ")).expect(&refused);
-    site.run(&format!("{remedy} --yes"));
-    site.assert_has(COMPUTE, &clone, "", &pattern(1, MIB));
+        let refused =
+            fail(&mut site.volume_command(COMPUTE, "gc", &parent, &format!(" --drop-hold {} --yes", clone.id)));
+
+        let remedy = refused.split('`').nth(1).and_then(|line| line.strip_prefix("sealblk ")).expect(&refused);
+        site.run(&format!("{remedy} --yes"));
+        site.assert_has(COMPUTE, &clone, "", &pattern(1, MIB));
+    }
 }
 
 struct Story {

@@ -11,61 +11,68 @@ use support::site::{COMPUTE, Disk, Site};
 use support::wait_until;
 use support::workload::{Load, Manner};
 
-/// Without a wrapping key, the host with the disks does all repairs.
-#[test]
-fn all_nodes_are_drained_and_removed_one_by_one() {
-    let mut site = Site::new("--interval 500ms");
-    let volumes = Volumes::create(&mut site, COMPUTE);
-    let plain = site.create_unencrypted("plain", &content(9));
-    start_upkeep(&mut site);
+mod tier_long {
+    use super::*;
 
-    let mut drain = site.begin(COMPUTE, "node drain node-a");
-    drain.await_line("idle: no node can take a new copy");
-    drain.kill();
-    assert!(site.run("node list").lines().any(|line| line.contains(" draining ") && line.ends_with(" 7")));
-    for (old, new) in [(0, 3), (1, 4), (2, 5)] {
-        site.boot(new);
-        site.enter(new);
-        let mut drain = site.begin(COMPUTE, &format!("node drain {}", name(old)));
-        assert!(drain.await_end().success(), "{}", drain.said());
-        let listed = site.run("volume list --all");
-        assert!(listed.ends_with("7 volumes, 0 incomplete\n"), "{listed}");
-        assert!(site.volumes().iter().all(|volume| !volume["copies"].to_string().contains(&name(old))), "{listed}");
-        wait_until("the deletion of the old copies", || count_copies(&site, old) == 0);
-        site.kill(old);
-        assert!(site.run(&format!("node remove {} --yes", name(old))).contains("a member of 0 volumes"));
-    }
-    site.await_all_on([3, 4, 5]);
-    volumes.check(&site);
-    site.assert_has(3, &plain, "", &content(9));
-}
+    /// Without a wrapping key, the host with the disks does all repairs.
+    #[test]
+    fn all_nodes_are_drained_and_removed_one_by_one() {
+        let mut site = Site::new("--interval 500ms");
+        let volumes = Volumes::create(&mut site, COMPUTE);
+        let plain = site.create_unencrypted("plain", &content(9));
+        start_upkeep(&mut site);
 
-/// The idle disks are those of the first node that dies. Their keys survive only as wrapped keys.
-#[test]
-fn all_nodes_die_one_by_one() {
-    let mut site = Site::new("--interval 500ms --replace-after 1s");
-    site.share_wrapping_key();
-    let volumes = Volumes::create(&mut site, 0);
-    start_upkeep(&mut site);
-    // The deleted parent has no disk. The key of its clone leads to its key.
-    let records = || fs::read_dir(site.path("views/keys")).into_iter().flatten().flatten();
-    wait_until("the wrapped keys", || records().filter(|file| file.path().extension().unwrap() == "json").count() == 5);
-
-    site.kill(0);
-    let listed = site.run("volume list --all");
-    let line_of = |name: &str| listed.lines().find(|line| line.starts_with(name)).unwrap_or_else(|| panic!("{listed}"));
-    assert!(line_of("parent (deleted) ").contains(" 2/3 "), "{listed}");
-    assert!(line_of("clone ").contains("node-a does not answer; the origin has 2 of 3 copies"), "{listed}");
-    assert!(listed.ends_with("6 volumes, 6 incomplete\n") && !listed.contains("under way"), "{listed}");
-    for old in 0..3 {
-        site.boot(old + 3);
-        site.enter(old + 3);
-        if old > 0 {
+        let mut drain = site.begin(COMPUTE, "node drain node-a");
+        drain.await_line("idle: no node can take a new copy");
+        drain.kill();
+        assert!(site.run("node list").lines().any(|line| line.contains(" draining ") && line.ends_with(" 7")));
+        for (old, new) in [(0, 3), (1, 4), (2, 5)] {
+            site.boot(new);
+            site.enter(new);
+            let mut drain = site.begin(COMPUTE, &format!("node drain {}", name(old)));
+            assert!(drain.await_end().success(), "{}", drain.said());
+            let listed = site.run("volume list --all");
+            assert!(listed.ends_with("7 volumes, 0 incomplete\n"), "{listed}");
+            assert!(site.volumes().iter().all(|volume| !volume["copies"].to_string().contains(&name(old))), "{listed}");
+            wait_until("the deletion of the old copies", || count_copies(&site, old) == 0);
             site.kill(old);
+            assert!(site.run(&format!("node remove {} --yes", name(old))).contains("a member of 0 volumes"));
         }
-        site.await_all_on([old + 1, old + 2, old + 3]);
+        site.await_all_on([3, 4, 5]);
+        volumes.check(&site);
+        site.assert_has(3, &plain, "", &content(9));
     }
-    volumes.check(&site);
+
+    /// The idle disks are those of the first node that dies. Their keys survive only as wrapped keys.
+    #[test]
+    fn all_nodes_die_one_by_one() {
+        let mut site = Site::new("--interval 500ms --replace-after 1s");
+        site.share_wrapping_key();
+        let volumes = Volumes::create(&mut site, 0);
+        start_upkeep(&mut site);
+        // The deleted parent has no disk. The key of its clone leads to its key.
+        let records = || fs::read_dir(site.path("views/keys")).into_iter().flatten().flatten();
+        wait_until("the wrapped keys", || {
+            records().filter(|file| file.path().extension().unwrap() == "json").count() == 5
+        });
+
+        site.kill(0);
+        let listed = site.run("volume list --all");
+        let line_of =
+            |name: &str| listed.lines().find(|line| line.starts_with(name)).unwrap_or_else(|| panic!("{listed}"));
+        assert!(line_of("parent (deleted) ").contains(" 2/3 "), "{listed}");
+        assert!(line_of("clone ").contains("node-a does not answer; the origin has 2 of 3 copies"), "{listed}");
+        assert!(listed.ends_with("6 volumes, 6 incomplete\n") && !listed.contains("under way"), "{listed}");
+        for old in 0..3 {
+            site.boot(old + 3);
+            site.enter(old + 3);
+            if old > 0 {
+                site.kill(old);
+            }
+            site.await_all_on([old + 1, old + 2, old + 3]);
+        }
+        volumes.check(&site);
+    }
 }
 
 /// One volume of each kind, with copies on the hosts 0, 1 and 2.

@@ -432,15 +432,21 @@ fn guest_goes_on_when_the_command_that_has_paused_it_is_killed_or_hangs() {
     assert!(began.elapsed() > Duration::from_secs(1), "the write has not waited");
 }
 
-#[test]
-fn disks_that_the_last_release_serves_get_their_backups_and_no_group() {
-    let vm = Vm::served_by(&releases::program(), "");
-    vm.while_counting(|| {
-        let said = String::from_utf8(succeed(&mut vm.host.command(RUN)).stderr).unwrap();
-        assert!(said.contains("is of an earlier release"), "{said}");
-        assert!(fail(&mut vm.host.command("volume snapshot first@both --with second")).contains("earlier release"));
-    });
-    assert_eq!(vm.host.backup_count(), 2);
-    assert!(fail(&mut vm.host.command("backup restore first TARGET --group --dir new")).contains("leave out --group"));
-    assert!(!vm.host.run("volume snapshots first").contains("both"));
+mod tier_upgrade {
+    use super::*;
+
+    #[test]
+    fn disks_that_the_last_release_serves_get_their_backups_and_no_group() {
+        let vm = Vm::served_by(&releases::program(), "");
+        vm.while_counting(|| {
+            let said = String::from_utf8(succeed(&mut vm.host.command(RUN)).stderr).unwrap();
+            assert!(said.contains("is of an earlier release"), "{said}");
+            assert!(fail(&mut vm.host.command("volume snapshot first@both --with second")).contains("earlier release"));
+        });
+        assert_eq!(vm.host.backup_count(), 2);
+        assert!(
+            fail(&mut vm.host.command("backup restore first TARGET --group --dir new")).contains("leave out --group")
+        );
+        assert!(!vm.host.run("volume snapshots first").contains("both"));
+    }
 }

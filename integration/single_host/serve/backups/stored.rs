@@ -25,34 +25,42 @@ fn backups_of_format_1_are_restored_and_pruned() {
     disk.assert_restores("stored", &fs::read(disk.path("tuesday.raw")).unwrap());
 }
 
-#[test]
-fn last_release_does_no_harm_to_packs_that_build_on_its_pieces() {
-    let mut disk = Disk::with_data();
-    let released = |disk: &Disk, words: &str| {
-        let mut command = Command::new(releases::program());
-        command.args(words.replace("TARGET", "target").split(' ')).current_dir(disk.volume.folder()).output().unwrap()
-    };
-    assert!(released(&disk, CREATE).status.success());
-    let served = Served::start(&disk.volume);
-    disk.write(&mut served.guest(), 8192, &[7; 4096]);
-    let packed = disk.back_up();
-    assert_eq!((packed.read_bytes, packed.added_blocks), (4096, 1), "the upgrade costs no full backup");
+mod tier_upgrade {
+    use super::*;
 
-    disk.write(&mut served.guest(), 0, &vec![8; 6 * MIB]);
-    let verified = released(&disk, "backup verify TARGET --disk volume");
-    let id = packed.name.split_once('@').unwrap().1;
-    assert!(String::from_utf8_lossy(&[verified.stdout, verified.stderr].concat()).contains(id));
-    assert!(!disk.run("backup list TARGET").contains("DAMAGED"));
-    assert!(!released(&disk, "backup restore volume TARGET --key file:key --dir restored").status.success());
-    assert!(released(&disk, CREATE).status.success());
-    released(&disk, "backup prune TARGET --keep-last 1 --unowned");
-    disk.run("backup verify TARGET");
-    disk.assert_restores(&packed.name, &packed.content);
+    #[test]
+    fn last_release_does_no_harm_to_packs_that_build_on_its_pieces() {
+        let mut disk = Disk::with_data();
+        let released = |disk: &Disk, words: &str| {
+            let mut command = Command::new(releases::program());
+            command
+                .args(words.replace("TARGET", "target").split(' '))
+                .current_dir(disk.volume.folder())
+                .output()
+                .unwrap()
+        };
+        assert!(released(&disk, CREATE).status.success());
+        let served = Served::start(&disk.volume);
+        disk.write(&mut served.guest(), 8192, &[7; 4096]);
+        let packed = disk.back_up();
+        assert_eq!((packed.read_bytes, packed.added_blocks), (4096, 1), "the upgrade costs no full backup");
 
-    let deleted = released(&disk, &format!("backup delete {} TARGET", packed.name));
-    assert!(deleted.status.success(), "{deleted:?}");
-    assert!(released(&disk, "backup prune TARGET --keep-last 1").status.success());
-    disk.assert_restores("volume", &disk.content);
-    disk.run("backup prune TARGET --keep-last 1");
-    assert_eq!(disk.packs().len(), 0);
+        disk.write(&mut served.guest(), 0, &vec![8; 6 * MIB]);
+        let verified = released(&disk, "backup verify TARGET --disk volume");
+        let id = packed.name.split_once('@').unwrap().1;
+        assert!(String::from_utf8_lossy(&[verified.stdout, verified.stderr].concat()).contains(id));
+        assert!(!disk.run("backup list TARGET").contains("DAMAGED"));
+        assert!(!released(&disk, "backup restore volume TARGET --key file:key --dir restored").status.success());
+        assert!(released(&disk, CREATE).status.success());
+        released(&disk, "backup prune TARGET --keep-last 1 --unowned");
+        disk.run("backup verify TARGET");
+        disk.assert_restores(&packed.name, &packed.content);
+
+        let deleted = released(&disk, &format!("backup delete {} TARGET", packed.name));
+        assert!(deleted.status.success(), "{deleted:?}");
+        assert!(released(&disk, "backup prune TARGET --keep-last 1").status.success());
+        disk.assert_restores("volume", &disk.content);
+        disk.run("backup prune TARGET --keep-last 1");
+        assert_eq!(disk.packs().len(), 0);
+    }
 }

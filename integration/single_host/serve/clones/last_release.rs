@@ -10,16 +10,6 @@ use support::releases::{self, Release};
 
 use super::Host;
 
-#[test]
-fn snapshots_and_a_clone_of_a_deleted_parent_are_read_filled_and_merged() {
-    read_fill_and_merge(Release::LAST);
-}
-
-#[test]
-fn release_0_8_reads_fills_and_merges_too() {
-    read_fill_and_merge(Release::V0_8);
-}
-
 fn read_fill_and_merge(release: Release) {
     let released = release.program();
     let host = Host::with_golden(512);
@@ -49,16 +39,34 @@ fn read_fill_and_merge(release: Release) {
     host.assert_has("vm", &content);
 }
 
-#[test]
-fn clone_of_an_image_is_read() {
-    let host = Host::new();
-    host.run("vm", "create vm --from keys/image");
-    let mut content = golden();
-    let (served, mut guest) = host.serve("vm", &[]);
-    change(&mut guest, &mut content, 1);
-    drop(guest);
-    served.terminate();
-    assert!(run(&releases::program(), &host, "vm", "export vm -") == content);
+mod tier_upgrade {
+    use super::*;
+
+    #[test]
+    fn snapshots_and_a_clone_of_a_deleted_parent_are_read_filled_and_merged() {
+        read_fill_and_merge(Release::LAST);
+    }
+
+    #[test]
+    fn clone_of_an_image_is_read() {
+        let host = Host::new();
+        host.run("vm", "create vm --from keys/image");
+        let mut content = golden();
+        let (served, mut guest) = host.serve("vm", &[]);
+        change(&mut guest, &mut content, 1);
+        drop(guest);
+        served.terminate();
+        assert!(run(&releases::program(), &host, "vm", "export vm -") == content);
+    }
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn release_0_8_reads_fills_and_merges_too() {
+        read_fill_and_merge(Release::V0_8);
+    }
 }
 
 /// Runs `sealblk go-back` on a host whose only disk is `vm`.

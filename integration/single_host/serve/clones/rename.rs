@@ -49,32 +49,6 @@ fn renamed_family_reads_its_origins_and_goes_with_its_last_clone() {
     assert_eq!(host.volumes(), ["golden", "third"]);
 }
 
-#[test]
-fn killed_rename_leaves_the_family_whole_and_is_finished_by_the_same_command() {
-    let host = family();
-    let mut names = ["middle", "other"];
-    for call in 1.. {
-        let [old, new] = names;
-        let mut strace = Command::new("strace");
-        strace.args(strace_arguments("fsync", call)).arg(sealblk_program());
-        strace.args(["volume", "rename", old, new]).current_dir(host.0.path());
-        if !is_killed(&strace.output().unwrap()) {
-            assert!(call > 5, "only {call} points were tried");
-            break;
-        }
-        host.assert_has("vm", &golden());
-        assert!(host.run("golden", "snapshots golden").contains("filled to 0 %"), "call {call}");
-        let has_ended = host.volumes() == sorted(["golden", new, "vm"]);
-        if !has_ended {
-            succeed(&mut host.volume(&format!("rename {old} {new}")));
-        }
-        assert_eq!(host.volumes(), sorted(["golden", new, "vm"]), "call {call}");
-        host.assert_has("vm", &golden());
-        assert!(host.run("golden", "snapshots golden").contains(&format!("/{new}, filled to 0 %")), "call {call}");
-        names.reverse();
-    }
-}
-
 fn sorted(mut names: [&str; 3]) -> [&str; 3] {
     names.sort_unstable();
     names
@@ -145,4 +119,34 @@ fn snapshot_that_does_not_exist_is_deleted_only_with_if_exists() {
     assert!(fail(&mut host.volume("delete-snapshot golden@v1")).contains("no snapshot v1"));
     assert_eq!(host.run("golden", "delete-snapshot golden v1 --if-exists --wait"), "golden has no snapshot v1\n");
     assert!(fail(&mut host.volume("delete-snapshot nothing@v1 --if-exists")).contains("nothing is neither"));
+}
+
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn killed_rename_leaves_the_family_whole_and_is_finished_by_the_same_command() {
+        let host = family();
+        let mut names = ["middle", "other"];
+        for call in 1.. {
+            let [old, new] = names;
+            let mut strace = Command::new("strace");
+            strace.args(strace_arguments("fsync", call)).arg(sealblk_program());
+            strace.args(["volume", "rename", old, new]).current_dir(host.0.path());
+            if !is_killed(&strace.output().unwrap()) {
+                assert!(call > 5, "only {call} points were tried");
+                break;
+            }
+            host.assert_has("vm", &golden());
+            assert!(host.run("golden", "snapshots golden").contains("filled to 0 %"), "call {call}");
+            let has_ended = host.volumes() == sorted(["golden", new, "vm"]);
+            if !has_ended {
+                succeed(&mut host.volume(&format!("rename {old} {new}")));
+            }
+            assert_eq!(host.volumes(), sorted(["golden", new, "vm"]), "call {call}");
+            host.assert_has("vm", &golden());
+            assert!(host.run("golden", "snapshots golden").contains(&format!("/{new}, filled to 0 %")), "call {call}");
+            names.reverse();
+        }
+    }
 }

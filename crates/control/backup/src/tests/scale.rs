@@ -126,34 +126,42 @@ fn peak_mib() -> u64 {
     kib.trim().parse::<u64>().unwrap() / 1024
 }
 
-#[test]
-fn night_of_a_large_disk_takes_little_memory() {
-    let tebibytes: f64 = std::env::var("TIB").map_or(TIB, |size| size.parse().expect("a size in TiB"));
-    let pieces = (tebibytes * f64::from(1 << 20)) as u64;
-    let small = Image::of_marks(&[1]);
-    let source = Sprinkled(Snapshot { size_bytes: pieces * PIECE_BYTES, ..small.snapshot.clone() });
-    let target = Large::with_first_backup(&source.0);
+mod tier_long {
+    use super::*;
 
-    let began = Instant::now();
-    let permit = permit(&key(0));
-    let created = create(&target, NewBackup { source: &source, ..request(&small, &key(0), &permit) }, &mut Unwatched);
-    let created = created.unwrap();
-    assert_eq!((created.manifest.contents.pieces, created.read_bytes), (pieces, pieces.div_ceil(STRIDE) * PIECE_BYTES));
-    let retention = Some("last=1".parse().unwrap());
-    let known_list = created.base_list;
-    let request = Review {
-        check: Check::Presence,
-        retention,
-        is_dry_run: false,
-        now_s: NOW_S,
-        known_list,
-        given_up: GivenUp::default(),
-    };
-    let reviewed = review(Archive::new(&target, VOLUME), request, &mut Unwatched).unwrap();
-    assert!(reviewed.has_whole(created.manifest.id));
-    assert_eq!(reviewed.swept, Some(crate::review::Swept::Deleted { pieces: pieces.div_ceil(STRIDE) as usize }));
-    println!("{tebibytes} TiB: {} MiB of memory, {:.0?}", peak_mib(), began.elapsed());
-    assert!(peak_mib() < 512);
+    #[test]
+    fn night_of_a_large_disk_takes_little_memory() {
+        let tebibytes: f64 = std::env::var("TIB").map_or(TIB, |size| size.parse().expect("a size in TiB"));
+        let pieces = (tebibytes * f64::from(1 << 20)) as u64;
+        let small = Image::of_marks(&[1]);
+        let source = Sprinkled(Snapshot { size_bytes: pieces * PIECE_BYTES, ..small.snapshot.clone() });
+        let target = Large::with_first_backup(&source.0);
+
+        let began = Instant::now();
+        let permit = permit(&key(0));
+        let created =
+            create(&target, NewBackup { source: &source, ..request(&small, &key(0), &permit) }, &mut Unwatched);
+        let created = created.unwrap();
+        assert_eq!(
+            (created.manifest.contents.pieces, created.read_bytes),
+            (pieces, pieces.div_ceil(STRIDE) * PIECE_BYTES)
+        );
+        let retention = Some("last=1".parse().unwrap());
+        let known_list = created.base_list;
+        let request = Review {
+            check: Check::Presence,
+            retention,
+            is_dry_run: false,
+            now_s: NOW_S,
+            known_list,
+            given_up: GivenUp::default(),
+        };
+        let reviewed = review(Archive::new(&target, VOLUME), request, &mut Unwatched).unwrap();
+        assert!(reviewed.has_whole(created.manifest.id));
+        assert_eq!(reviewed.swept, Some(crate::review::Swept::Deleted { pieces: pieces.div_ceil(STRIDE) as usize }));
+        println!("{tebibytes} TiB: {} MiB of memory, {:.0?}", peak_mib(), began.elapsed());
+        assert!(peak_mib() < 512);
+    }
 }
 
 /// The list of such a disk outgrows the memory, and its pieces fill several batches.

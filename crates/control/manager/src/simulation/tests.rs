@@ -31,11 +31,6 @@ fn any_family_of_folders_holds() {
     any_family_holds(folders, 10);
 }
 
-#[test]
-fn any_family_with_copies_holds() {
-    any_family_holds(copies, 6);
-}
-
 fn any_family_holds(new_world: NewWorld, usual_seeds: u64) {
     let first = setting("FIRST_SEED", 1);
     let seeds = seeds::count("SEEDS", usual_seeds);
@@ -61,11 +56,6 @@ fn last_clone_in_a_folder_frees_its_deleted_ancestors_wherever_it_is_killed() {
     last_clone_frees_its_deleted_ancestors(folders);
 }
 
-#[test]
-fn last_clone_with_copies_frees_its_deleted_ancestors_wherever_it_is_killed() {
-    last_clone_frees_its_deleted_ancestors(copies);
-}
-
 fn last_clone_frees_its_deleted_ancestors(new_world: NewWorld) {
     for verb in [Verb::Delete, Verb::Fill] {
         let mut has_gc_freed = false;
@@ -85,43 +75,61 @@ fn last_clone_frees_its_deleted_ancestors(new_world: NewWorld) {
     }
 }
 
-#[test]
-fn deleted_clone_that_stays_for_its_own_clone_frees_its_parent_if_it_is_filled() {
-    for new_world in [folders, copies] {
-        for places in 0..8 {
-            let world = new_world();
-            let mut family = three_generations(&*world);
-            family.alone(&Command { disk: 0, verb: Verb::Delete });
-            family.run(&[Command { disk: 1, verb: Verb::Fill }], &[Kill::After(places)]);
-            let was_released = world.stored(family.disks[1].id).unwrap().origin.is_none();
-            family.alone(&Command { disk: 1, verb: Verb::Delete });
-            // A clone that has dropped its origin no longer leads to its parent.
-            if was_released {
-                family.gc();
+mod tier_system {
+    use super::*;
+
+    #[test]
+    fn any_family_with_copies_holds() {
+        any_family_holds(copies, 6);
+    }
+
+    #[test]
+    fn deleted_clone_that_stays_for_its_own_clone_frees_its_parent_if_it_is_filled() {
+        for new_world in [folders, copies] {
+            for places in 0..8 {
+                let world = new_world();
+                let mut family = three_generations(&*world);
+                family.alone(&Command { disk: 0, verb: Verb::Delete });
+                family.run(&[Command { disk: 1, verb: Verb::Fill }], &[Kill::After(places)]);
+                let was_released = world.stored(family.disks[1].id).unwrap().origin.is_none();
+                family.alone(&Command { disk: 1, verb: Verb::Delete });
+                // A clone that has dropped its origin no longer leads to its parent.
+                if was_released {
+                    family.gc();
+                }
+                family.check_space();
             }
-            family.check_space();
+        }
+    }
+
+    #[test]
+    fn parent_that_is_deleted_under_a_new_clone_stays_only_if_that_is_made() {
+        for new_world in [folders, copies] {
+            let mut outcomes = BTreeSet::new();
+            for seed in 0..40 {
+                let world = new_world();
+                let mut family = Family::new(&*world, seed);
+                let clone = family.new_clone(0, family.disks[0].snapshots[0].clone());
+                let delete = Command { disk: 0, verb: Verb::Delete };
+                let results = family.run(&[clone, delete], &[Kill::Never; 2]);
+                let succeeded = |command: usize| results[command].as_ref().unwrap().is_ok();
+                family.disks[1].exists = succeeded(0);
+                family.disks[0].exists = !succeeded(1);
+                // No collection runs here: the two commands tidy up after each other.
+                family.check_space();
+                outcomes.insert(succeeded(0));
+            }
+            assert_eq!(outcomes.len(), 2, "the same command always wins");
         }
     }
 }
 
-#[test]
-fn parent_that_is_deleted_under_a_new_clone_stays_only_if_that_is_made() {
-    for new_world in [folders, copies] {
-        let mut outcomes = BTreeSet::new();
-        for seed in 0..40 {
-            let world = new_world();
-            let mut family = Family::new(&*world, seed);
-            let clone = family.new_clone(0, family.disks[0].snapshots[0].clone());
-            let delete = Command { disk: 0, verb: Verb::Delete };
-            let results = family.run(&[clone, delete], &[Kill::Never; 2]);
-            let succeeded = |command: usize| results[command].as_ref().unwrap().is_ok();
-            family.disks[1].exists = succeeded(0);
-            family.disks[0].exists = !succeeded(1);
-            // No collection runs here: the two commands tidy up after each other.
-            family.check_space();
-            outcomes.insert(succeeded(0));
-        }
-        assert_eq!(outcomes.len(), 2, "the same command always wins");
+mod tier_long {
+    use super::*;
+
+    #[test]
+    fn last_clone_with_copies_frees_its_deleted_ancestors_wherever_it_is_killed() {
+        last_clone_frees_its_deleted_ancestors(copies);
     }
 }
 

@@ -25,39 +25,43 @@ struct Taken {
     committed: u64,
 }
 
-#[test]
-fn database_of_a_guest_passes_its_checks_after_each_restore() {
-    let mut host = Disk::new(Configuration::USUAL);
-    let server = Server::start(host.volume.folder());
-    host.variables = server::variables(server.port);
-    let _processes = DISKS.map(|disk| serve(&host, disk));
-    let mut guest = boot(&host);
-    guest.booted();
-    guest.all_ok(&["disks", "database"]);
+mod tier_long {
+    use super::*;
 
-    let mut backups = Vec::new();
-    for target in TARGETS.repeat(BACKUPS) {
-        let committed = guest.ok("committed").parse().unwrap();
-        guest.asked("next");
-        let reports = host.json(&format!("backup create data log {target} --key file:key"));
-        backups.push(Taken { target, id: reports[0]["backup"].as_str().unwrap().to_owned(), committed });
-        guest.answer("go on");
+    #[test]
+    fn database_of_a_guest_passes_its_checks_after_each_restore() {
+        let mut host = Disk::new(Configuration::USUAL);
+        let server = Server::start(host.volume.folder());
+        host.variables = server::variables(server.port);
+        let _processes = DISKS.map(|disk| serve(&host, disk));
+        let mut guest = boot(&host);
+        guest.booted();
+        guest.all_ok(&["disks", "database"]);
+
+        let mut backups = Vec::new();
+        for target in TARGETS.repeat(BACKUPS) {
+            let committed = guest.ok("committed").parse().unwrap();
+            guest.asked("next");
+            let reports = host.json(&format!("backup create data log {target} --key file:key"));
+            backups.push(Taken { target, id: reports[0]["backup"].as_str().unwrap().to_owned(), committed });
+            guest.answer("go on");
+        }
+        guest.kill();
+        assert!(backups.is_sorted_by(|earlier, later| earlier.committed < later.committed), "the load has stopped");
+
+        for backup in &backups {
+            restore(&host, backup, "");
+            let checked = check(&host, "data.raw");
+            assert!(checked.status.success(), "{}: {}", backup.id, String::from_utf8_lossy(&checked.stderr));
+            let restored: u64 = String::from_utf8(checked.stdout).unwrap().trim().parse().unwrap();
+            println!("{} in {}: {restored} transactions", backup.id, backup.target);
+            assert!(restored >= backup.committed, "{} lacks some of {} transactions", backup.id, backup.committed);
+        }
+
+        restore(&host, &backups[0], ".first");
+        restore(&host, backups.last().unwrap(), "");
+        assert!(!check(&host, "data.first.raw").status.success(), "the checks pass disks of different instants");
     }
-    guest.kill();
-    assert!(backups.is_sorted_by(|earlier, later| earlier.committed < later.committed), "the load has stopped");
-
-    for backup in &backups {
-        restore(&host, backup, "");
-        let checked = check(&host, "data.raw");
-        assert!(checked.status.success(), "{}: {}", backup.id, String::from_utf8_lossy(&checked.stderr));
-        let restored: u64 = String::from_utf8(checked.stdout).unwrap().trim().parse().unwrap();
-        println!("{} in {}: {restored} transactions", backup.id, backup.target);
-        assert!(restored >= backup.committed, "{} lacks some of {} transactions", backup.id, backup.committed);
-    }
-
-    restore(&host, &backups[0], ".first");
-    restore(&host, backups.last().unwrap(), "");
-    assert!(!check(&host, "data.first.raw").status.success(), "the checks pass disks of different instants");
 }
 
 fn serve(host: &Disk, disk: &str) -> Process {

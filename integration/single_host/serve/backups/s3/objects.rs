@@ -13,27 +13,31 @@ use super::MIB;
 use super::line::{Fault, Line};
 use super::server::{self, Server};
 
-/// The stories share one server, because its start takes seconds. Each has its own line and prefix.
-#[test]
-fn bucket_keeps_the_contract_of_a_store() {
-    let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path());
-    let stories: [(&str, Story); 8] = [
-        ("passing", passing_faults_are_repeated),
-        ("silence", silence_ends_a_request),
-        ("slow", upload_that_flows_is_not_ended),
-        ("errors", final_errors_have_their_kind),
-        ("checksums", uploads_have_a_checksum_unless_the_server_refuses_it),
-        ("large", large_object_goes_in_parts),
-        ("pages", list_goes_on_with_the_page_that_broke_off),
-        ("strays", stray_keys_do_not_fail_a_list),
-    ];
-    thread::scope(|scope| {
-        for (prefix, story) in stories {
-            let site = Site { server: &server, line: Line::start(server.port), prefix };
-            thread::Builder::new().name(prefix.to_owned()).spawn_scoped(scope, move || story(&site)).unwrap();
-        }
-    });
+mod tier_system {
+    use super::*;
+
+    /// The stories share one server, because its start takes seconds. Each has its own line and prefix.
+    #[test]
+    fn bucket_keeps_the_contract_of_a_store() {
+        let folder = tempfile::tempdir().unwrap();
+        let server = Server::start(folder.path());
+        let stories: [(&str, Story); 8] = [
+            ("passing", passing_faults_are_repeated),
+            ("silence", silence_ends_a_request),
+            ("slow", upload_that_flows_is_not_ended),
+            ("errors", final_errors_have_their_kind),
+            ("checksums", uploads_have_a_checksum_unless_the_server_refuses_it),
+            ("large", large_object_goes_in_parts),
+            ("pages", list_goes_on_with_the_page_that_broke_off),
+            ("strays", stray_keys_do_not_fail_a_list),
+        ];
+        thread::scope(|scope| {
+            for (prefix, story) in stories {
+                let site = Site { server: &server, line: Line::start(server.port), prefix };
+                thread::Builder::new().name(prefix.to_owned()).spawn_scoped(scope, move || story(&site)).unwrap();
+            }
+        });
+    }
 }
 
 fn passing_faults_are_repeated(site: &Site) {

@@ -14,23 +14,27 @@ use support::nodes::{fail, succeed};
 use super::line::Head;
 use super::{Disk, server};
 
-#[test]
-fn bundle_of_authorities_is_trusted_and_wrong_variables_are_named() {
-    let mut disk = Disk::new(Configuration::USUAL);
-    let (port, certificate) = serve_empty_bucket_with_tls();
-    fs::write(disk.path("authority.pem"), certificate).unwrap();
-    disk.variables = server::variables(port);
-    disk.variables.push(("AWS_ENDPOINT_URL", format!("https://127.0.0.1:{port}")));
-    disk.variables.push(("AWS_PROFILE", "work".to_owned()));
-    let list = || disk.command("backup list s3://backups");
+mod tier_system {
+    use super::*;
 
-    succeed(list().env("AWS_CA_BUNDLE", "authority.pem"));
-    let untrusted = fail(&mut list());
-    assert!(untrusted.contains("is not trusted") && untrusted.contains("AWS_CA_BUNDLE"), "{untrusted}");
-    let without_keys = fail(list().env_remove("AWS_ACCESS_KEY_ID").env_remove("AWS_SECRET_ACCESS_KEY"));
-    assert!(without_keys.contains("AWS_PROFILE is not supported"), "{without_keys}");
-    let wrong = fail(list().env("AWS_CONNECT_TIMEOUT", "5"));
-    assert!(wrong.contains("AWS_CONNECT_TIMEOUT is not a duration"), "{wrong}");
+    #[test]
+    fn bundle_of_authorities_is_trusted_and_wrong_variables_are_named() {
+        let mut disk = Disk::new(Configuration::USUAL);
+        let (port, certificate) = serve_empty_bucket_with_tls();
+        fs::write(disk.path("authority.pem"), certificate).unwrap();
+        disk.variables = server::variables(port);
+        disk.variables.push(("AWS_ENDPOINT_URL", format!("https://127.0.0.1:{port}")));
+        disk.variables.push(("AWS_PROFILE", "work".to_owned()));
+        let list = || disk.command("backup list s3://backups");
+
+        succeed(list().env("AWS_CA_BUNDLE", "authority.pem"));
+        let untrusted = fail(&mut list());
+        assert!(untrusted.contains("is not trusted") && untrusted.contains("AWS_CA_BUNDLE"), "{untrusted}");
+        let without_keys = fail(list().env_remove("AWS_ACCESS_KEY_ID").env_remove("AWS_SECRET_ACCESS_KEY"));
+        assert!(without_keys.contains("AWS_PROFILE is not supported"), "{without_keys}");
+        let wrong = fail(list().env("AWS_CONNECT_TIMEOUT", "5"));
+        assert!(wrong.contains("AWS_CONNECT_TIMEOUT is not a duration"), "{wrong}");
+    }
 }
 
 /// Answers each request with an empty list. Returns the port, and the certificate, which has signed itself.
