@@ -5,4 +5,5 @@ mod etcd;
 mod image;
 mod kubelet;
 mod kubernetes;
+mod stories;
 mod volumes;

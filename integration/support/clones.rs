@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::thread;
 
 use super::guest::Guest;
 use super::pattern::pattern;
@@ -41,6 +42,42 @@ pub fn change(guest: &mut Guest, content: &mut [u8], seed: u64) {
 pub fn assert_reads(guest: &mut Guest, content: &[u8]) {
     for (at, part) in (0..).step_by(MIB).zip(content.chunks(MIB)) {
         assert!(guest.read(at, part.len()) == part, "the MiB at {at} differs");
+    }
+}
+
+/// Lets a guest write and check its disk for as long as `fill` runs.
+pub fn change_during(guest: &mut Guest, content: &mut [u8], fill: impl FnOnce() + Send) {
+    thread::scope(|scope| {
+        let fill = scope.spawn(fill);
+        for seed in (3..).take_while(|_| !fill.is_finished()) {
+            change(guest, content, seed);
+            assert_reads(guest, content);
+        }
+    });
+}
+
+/// A line of clones, with or without copies. At first, the snapshot `v1` of its youngest disk has [`golden`].
+pub trait Lineage {
+    /// Clones the snapshot `v1` of the youngest disk, and deletes that disk.
+    fn add_generation(&mut self, generation: usize);
+    /// Serves the youngest disk.
+    fn start_guest(&mut self) -> Guest;
+    /// Whether the youngest disk was filled when it was made.
+    fn is_filled(&self) -> bool;
+    /// Takes the snapshot `v1` of the youngest disk, and then ends its guest and its process.
+    fn snapshot_and_stop(&mut self, guest: Guest);
+}
+
+/// The story in which each generation writes, and outlives its parent. Every ninth one is filled at once.
+pub fn generations_read_right(lineage: &mut impl Lineage, generations: usize) {
+    let mut content = golden();
+    for generation in 1..=generations {
+        lineage.add_generation(generation);
+        let mut guest = lineage.start_guest();
+        assert_eq!(lineage.is_filled(), generation % 9 == 0, "generation {generation}");
+        change(&mut guest, &mut content, generation as u64);
+        assert_reads(&mut guest, &content);
+        lineage.snapshot_and_stop(guest);
     }
 }
 

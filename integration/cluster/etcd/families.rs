@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use manager::simulation::{Nodes, Replicated, Stores, live};
+use manager::simulation::Stores;
 use view_store::EtcdViews;
 
 use super::fixture::Fixture;
+use crate::stories;
 
 mod tier_long {
     use super::*;
@@ -20,10 +21,6 @@ mod tier_long {
         let stores = Stores::Views(Arc::new(move |id| {
             Box::new(EtcdViews::new(endpoints.clone(), tls.clone(), "/tests", id, timeout))
         }));
-        let events = live(&Replicated::new(Nodes::start(), stores), SEED, ROUNDS);
-        assert!(events.len() >= 3, "too little has happened: {events:?}");
+        stories::any_family_holds(stores);
     }
 }
-
-const SEED: u64 = 1;
-const ROUNDS: usize = 14;

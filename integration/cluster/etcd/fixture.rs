@@ -1,10 +1,10 @@
 //! An etcd, and three nodes with certificates and replicas.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
-use admin::volume_status::CopyState;
+use admin::volume_status::{CopyState, ReplicationStatus};
 use rustix::process::Signal;
 use uuid::Uuid;
 use view_store::etcd::{Endpoints, EtcdTls};
@@ -14,18 +14,31 @@ pub use support::nodes::{Writer, name};
 use support::process::Process;
 use support::wait_until;
 
+use crate::stories::{Outage, Site};
+
 /// Fields are dropped in this order: processes first.
 pub struct Fixture {
     etcd: Option<Process>,
     nodes: LocalNodes,
     /// The replicas' ports, and two for etcd.
     ports: Vec<u16>,
+    /// How the next writers name the volume.
+    pub naming: Naming,
+}
+
+/// A way to tell `serve` its volume.
+pub enum Naming {
+    /// By the folder of the node's copy.
+    Folder,
+    /// By the id, with or without a copy.
+    Id,
 }
 
 impl Fixture {
     /// Starts etcd, and sets up nodes whose replicas do not run yet.
     pub fn start() -> Fixture {
-        let mut fixture = Fixture { etcd: None, nodes: LocalNodes::new(NODES), ports: free_ports(NODES + 2) };
+        let ports = free_ports(NODES + 2);
+        let mut fixture = Fixture { etcd: None, nodes: LocalNodes::new(NODES), ports, naming: Naming::Folder };
         fixture.nodes.certify(PKI, (0..=NODES).map(name).chain(["etcd,127.0.0.1".to_owned()]));
         fixture.start_etcd();
         fixture
@@ -81,76 +94,27 @@ impl Fixture {
         EtcdTls { authorities: Some(file("ca")), identity: Some((file("cert"), file("key"))) }
     }
 
-    pub fn start_replica(&mut self, node: usize) {
-        self.nodes.start_replica(node, self.nodes.command("replica"), &self.address(node));
-    }
-
-    /// Kills a node's replica with SIGKILL.
-    pub fn kill_replica(&mut self, node: usize) {
-        self.nodes.kill_replica(node);
-    }
-
-    /// Starts a writer on a node with a copy.
+    /// Starts a writer on a node.
     pub fn begin_to_serve(&mut self, node: usize) -> Writer {
-        let mut command = self.nodes.command("serve");
-        command.arg(self.copy(node));
-        self.begin_to_serve_as(node, command)
-    }
-
-    /// The same by the volume's id, with or without a copy.
-    pub fn begin_to_serve_by_id(&mut self, node: usize, arguments: &[&str]) -> Writer {
-        let mut command = self.nodes.command("serve");
-        command.args(arguments);
-        command.arg("--id").arg(self.copy(0).file_name().expect("its id")).args(["--root", &name(node)]);
-        self.begin_to_serve_as(node, command)
-    }
-
-    fn begin_to_serve_as(&mut self, node: usize, mut command: Command) -> Writer {
-        self.complete(node, &mut command);
+        let command = self.serve_command(node);
         self.nodes.begin_to_serve(node, command)
     }
 
-    /// Has another process take over from a writer on a node with a copy.
-    pub fn replace(&mut self, node: usize, writer: Writer) -> Writer {
+    fn serve_command(&self, node: usize) -> Command {
         let mut command = self.nodes.command("serve");
-        command.arg(self.copy(node));
-        self.complete(node, &mut command);
-        self.nodes.replace(node, command, writer)
-    }
-
-    fn complete(&self, node: usize, command: &mut Command) {
+        match self.naming {
+            Naming::Folder => command.arg(self.copy(node)),
+            Naming::Id => {
+                command.arg("--id").arg(self.copy(0).file_name().expect("its id")).args(["--root", &name(node)])
+            }
+        };
         command.args(["--key", "file:key", "--peer-timeout", "2s"]);
-        self.view(node, command);
+        self.view(node, &mut command);
+        command
     }
 
-    /// Starts a writer on a node with a copy, and waits until a guest can connect.
-    pub fn serve(&mut self, node: usize) -> Writer {
-        self.begin_to_serve(node).serving()
-    }
-
-    /// The same, and replaces a writer whose guest runs.
-    pub fn take_over(&mut self, node: usize) -> Writer {
-        let mut command = self.nodes.command("serve");
-        command.arg(self.copy(node)).arg("--take-over");
-        self.begin_to_serve_as(node, command).serving()
-    }
-
-    /// Waits until the status of the writer on a node has this many copies in sync.
-    pub fn await_in_sync(&self, node: usize, count: usize) {
-        self.await_in_sync_at(&self.copy(node), count);
-    }
-
-    /// The same for the path of a copy or socket.
-    pub fn await_in_sync_at(&self, place: &Path, count: usize) {
-        wait_until(&format!("{count} copies are in sync"), || {
-            let status = status(self.nodes.command("volume").arg("status").arg(place));
-            status.members.iter().filter(|member| member.state == CopyState::InSync).count() == count
-        });
-    }
-
-    /// Checks that every copy has the same bytes.
-    pub fn assert_equal(&self) {
-        nodes::assert_equal(&self.copy(0), (1..NODES).map(|node| self.copy(node)));
+    fn status(&self, writer: &Writer) -> ReplicationStatus {
+        status(self.nodes.command("volume").arg("status").arg(&writer.socket))
     }
 
     /// `sealblk volume delete` on a node.
@@ -191,6 +155,52 @@ impl Fixture {
         self.nodes.path(name)
     }
 }
+
+impl Site for Fixture {
+    fn serve(&mut self, node: usize) -> Writer {
+        self.begin_to_serve(node).serving()
+    }
+
+    fn take_over(&mut self, node: usize) -> Writer {
+        let mut command = self.serve_command(node);
+        command.arg("--take-over");
+        self.nodes.begin_to_serve(node, command).serving()
+    }
+
+    fn replace(&mut self, node: usize, writer: Writer) -> Writer {
+        let command = self.serve_command(node);
+        self.nodes.replace(node, command, writer)
+    }
+
+    fn start_replica(&mut self, node: usize) {
+        self.nodes.start_replica(node, self.nodes.command("replica"), &self.address(node));
+    }
+
+    fn kill_replica(&mut self, node: usize) {
+        self.nodes.kill_replica(node);
+    }
+
+    fn await_in_sync(&self, writer: &Writer, count: usize) {
+        wait_until(&format!("{count} copies are in sync"), || {
+            self.status(writer).members.iter().filter(|member| member.state == CopyState::InSync).count() == count
+        });
+    }
+
+    fn await_served_on(&self, writer: &Writer, node: usize) {
+        wait_until("the writer in the status", || self.status(writer).writer == Some(name(node)));
+    }
+
+    fn assert_equal(&self) {
+        nodes::assert_equal(&self.copy(0), (1..NODES).map(|node| self.copy(node)));
+    }
+
+    fn has_folder(&self, node: usize) -> bool {
+        self.path(&name(node)).exists()
+    }
+}
+
+/// etcd is killed, and starts again with its data.
+pub const KILLED: Outage<Fixture> = Outage { begin: Fixture::stop_etcd, end: Fixture::start_etcd };
 
 /// Nodes that are members of the volume. One more is not.
 pub const NODES: usize = 3;

@@ -3,115 +3,50 @@
 use std::fs;
 
 use rustix::process::Signal;
-use support::model::{BLOCK, Model};
 use support::nodes::{fail, succeed};
-use support::workload::{Load, Manner};
+use support::process::Process;
 
-use super::fixture::{Fixture, NODES, name};
+use super::fixture::{Fixture, KILLED, NODES, Naming, name};
+use crate::stories::{self, Busy, DISKLESS, Site};
 
 #[test]
 fn volume_moves_between_nodes() {
-    let mut fixture = Fixture::with_volume();
-    let mut first = fixture.serve(0);
-    let load = Load::start(&first.socket, Model::new(BLOCKS), Manner::usual(1));
-    load.await_progress(300);
-    fixture.await_in_sync(0, 3);
-    let second = fixture.take_over(1);
-    let model = load.abandon();
-    first.process.await_line("another process has taken over the volume");
-    first.process.terminate();
-    let load = Load::start(&second.socket, model, Manner::usual(2));
-    load.await_progress(300);
-    load.finish();
-    fixture.await_in_sync(1, 3);
-    second.process.terminate();
-    fixture.assert_equal();
+    stories::volume_moves_between_nodes(&mut Fixture::with_volume());
 }
 
 #[test]
 fn writer_is_replaced_under_load() {
-    let mut fixture = Fixture::with_volume();
-    let mut writer = fixture.serve(0);
-    fixture.await_in_sync(0, 3);
-    let load = Load::start(&writer.socket, Model::new(BLOCKS), Manner::usual(5));
-    for _ in 0..3 {
-        load.await_progress(300);
-        writer = fixture.replace(0, writer);
-    }
-    load.await_progress(300);
-    load.finish();
-    fixture.await_in_sync(0, 3);
-    writer.process.terminate();
-    fixture.assert_equal();
+    stories::writer_is_replaced_under_load(&mut Fixture::with_volume());
 }
 
 #[test]
 fn io_continues_without_etcd_until_a_copy_is_lost() {
-    let mut fixture = Fixture::with_volume();
-    let mut writer = fixture.serve(0);
-    let load = Load::start(&writer.socket, Model::new(BLOCKS), Manner::usual(3));
-    load.await_progress(200);
-    fixture.stop_etcd();
-    load.await_progress(1000);
-    fixture.kill_replica(2);
-    writer.process.await_line("cannot store view");
-    // No write is acknowledged that the lost copy lacks.
-    load.await_standstill("a copy is lost and the view cannot be changed");
-    fixture.start_etcd();
-    load.await_progress(500);
-    fixture.await_in_sync(0, 2);
-    fixture.start_replica(2);
-    fixture.await_in_sync(0, 3);
-    load.finish();
-    writer.process.terminate();
-    fixture.assert_equal();
+    stories::io_continues_without_store_until_a_copy_is_lost(&mut Fixture::with_volume(), KILLED);
 }
 
 #[test]
 fn serve_by_volume_id_with_and_without_local_copy() {
     let mut fixture = Fixture::with_volume();
-    let home = NODES;
-    let mut old = fixture.begin_to_serve_by_id(home, &[]);
-    old.await_socket();
-    let mut load = Load::start(&old.socket, Model::new(BLOCKS), Manner::usual(4));
-    fixture.await_in_sync_at(&old.socket, 3);
-    // To a member and back.
-    for node in [1, home] {
-        load.await_progress(300);
-        let mut new = fixture.begin_to_serve_by_id(node, &["--take-over"]);
-        new.await_socket();
-        let model = load.abandon();
-        old.process.await_line("another process has taken over the volume");
-        old.process.terminate();
-        load = Load::start(&new.socket, model, Manner::usual(5 + node as u64));
-        old = new;
-    }
-    load.await_progress(300);
-    load.finish();
-    fixture.await_in_sync_at(&old.socket, 3);
-    old.process.terminate();
-    fixture.assert_equal();
-    assert!(!fixture.path(&name(home)).exists(), "nothing is stored on the node");
+    fixture.naming = Naming::Id;
+    let busy = Busy::start(&mut fixture, DISKLESS);
+    stories::volume_moves_to_a_copy_and_back(&mut fixture, busy);
 }
 
 #[test]
 fn sigterm_ends_serve_that_waits_for_etcd() {
     let mut fixture = Fixture::with_volume();
-    let ends = |fixture: &mut Fixture, by_id: bool| {
-        let mut writer = if by_id { fixture.begin_to_serve_by_id(0, &[]) } else { fixture.begin_to_serve(0) };
-        writer.process.await_first_wait();
-        writer.process.signal(Signal::TERM);
-        let status = writer.process.await_end();
-        let said = writer.process.said();
-        assert!(status.success() && said.contains("stopped before"), "{status}: {said}");
+    let assert_ends = |fixture: &mut Fixture, naming| {
+        fixture.naming = naming;
+        stories::sigterm_ends_serve_that_waits(fixture.begin_to_serve(0), Process::await_first_wait);
     };
     fixture.signal_etcd(Signal::STOP);
-    ends(&mut fixture, true);
-    ends(&mut fixture, false);
+    assert_ends(&mut fixture, Naming::Id);
+    assert_ends(&mut fixture, Naming::Folder);
     fixture.signal_etcd(Signal::CONT);
     fixture.stop_etcd();
-    ends(&mut fixture, true);
+    assert_ends(&mut fixture, Naming::Id);
     fixture.start_etcd();
+    fixture.naming = Naming::Folder;
     fixture.serve(0).process.terminate();
 }
 
@@ -138,5 +73,3 @@ fn deleted_volume_stays_deleted() {
     };
     assert!((0..NODES).all(is_empty), "a copy is left");
 }
-
-const BLOCKS: usize = (64 << 20) / BLOCK;

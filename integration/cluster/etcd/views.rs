@@ -8,12 +8,13 @@ use model::ViewNumber;
 use rustix::process::Signal;
 use support::nodes::free_ports;
 use support::timing::repeat_if_late;
-use support::views::{ID, assert_one_swaps, damage, swap_through, view};
+use support::views::{ID, damage, swap_through, view};
 use support::wait_until;
 use view_store::etcd::EtcdTls;
 use view_store::{EtcdViews, RecordDamage, Swap, ViewStore, ViewStoreError};
 
-use super::fixture::Fixture;
+use super::fixture::{Fixture, KILLED};
+use crate::stories;
 
 const PREFIX: &str = "/tests";
 
@@ -43,19 +44,7 @@ fn handle(fixture: &Fixture, work: impl AsyncFnOnce(&mut Client, String)) {
 #[test]
 fn view_changes_by_compare_and_swap() {
     let fixture = Fixture::start();
-    let mut store = views(&fixture);
-    assert!(matches!(store.load(), Err(ViewStoreError::NotFound { .. })));
-    assert!(matches!(store.swap(ViewNumber(1), &view(2)), Err(ViewStoreError::NotFound { .. })));
-    store.create(&view(1)).expect("a view");
-    assert!(matches!(store.create(&view(1)), Err(ViewStoreError::Exists { .. })));
-    assert_eq!(store.load().expect("the view"), view(1));
-    assert_eq!(store.swap(ViewNumber(1), &view(2)).expect("a swap"), Swap::Stored);
-    let mut other = views(&fixture);
-    assert_eq!(other.swap(ViewNumber(1), &view(2)).expect("an answer"), Swap::Conflict(view(2)));
-    assert!(matches!(store.swap(ViewNumber(2), &view(2)), Err(ViewStoreError::NotNext { .. })));
-
-    // Of many concurrent swaps one succeeds.
-    assert_one_swaps(|| views(&fixture), 2);
+    stories::view_changes_by_compare_and_swap(|| views(&fixture), || ());
 }
 
 #[test]
@@ -100,13 +89,9 @@ fn view_restored_from_backup_is_detected() {
     handle(&fixture, async |client, key| {
         backup = client.get(key, None).await.expect("an answer").kvs()[0].value().to_owned();
     });
-    assert_eq!(store.swap(ViewNumber(7), &view(8)).expect("a swap"), Swap::Stored);
     let put =
         |value: Vec<u8>| handle(&fixture, async |client, key| _ = client.put(key, value, None).await.expect("a put"));
-    put(backup.clone());
-    let went_back = RecordDamage::WentBack { seen: ViewNumber(8), found: ViewNumber(7) };
-    assert_eq!(damage(store.swap(ViewNumber(7), &view(8))), went_back);
-    assert_eq!(damage(store.load()), went_back);
+    stories::view_restored_from_backup_is_detected(&mut store, || put(backup.clone()));
 
     let mut store = views(&fixture);
     assert_eq!(store.load().expect("the view"), view(7));
@@ -126,13 +111,8 @@ fn view_restored_from_backup_is_detected() {
 fn swap_fails_cleanly_without_etcd() {
     let mut fixture = Fixture::start();
     let mut store = views(&fixture);
-    store.create(&view(1)).expect("a view");
-    fixture.stop_etcd();
-    let error = store.swap(ViewNumber(1), &view(2)).expect_err("there is none");
-    assert!(matches!(error, ViewStoreError::Unavailable { .. }), "{error}");
-    assert!(error.to_string().contains("Connection refused"), "{error}");
-    fixture.start_etcd();
-    assert_eq!(store.swap(ViewNumber(1), &view(2)).expect("a swap"), Swap::Stored);
+    let error = stories::swap_fails_cleanly_without_store(&mut fixture, &mut store, KILLED);
+    assert!(error.contains("Connection refused"), "{error}");
 }
 
 /// etcd is stopped at some moment during one of these swaps. Whatever the store reports must be true.

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use keys::Cluster;
 use kubernetes::Access;
-use manager::simulation::{Nodes, Replicated, Stores, live};
+use manager::simulation::Stores;
 
 use super::fixture::Fixture;
+use crate::stories;
 
 mod tier_long {
     use super::*;
@@ -17,10 +18,6 @@ mod tier_long {
         let access = Access { kubeconfig: Some(fixture.cluster.admin_kubeconfig()), context: None };
         let cluster = Cluster { access, patience: Duration::from_secs(30), stop: None };
         let stores = Stores::Objects { cluster, namespace: fixture.namespace.clone() };
-        let events = live(&Replicated::new(Nodes::start(), stores), SEED, ROUNDS);
-        assert!(events.len() >= 3, "too little has happened: {events:?}");
+        stories::any_family_holds(stores);
     }
 }
-
-const SEED: u64 = 1;
-const ROUNDS: usize = 14;

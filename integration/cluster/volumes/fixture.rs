@@ -10,6 +10,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::kubernetes::controller::deploy;
+use crate::stories::{Outage, Site};
 use support::PATIENCE;
 use support::cluster::{Cluster, Request};
 use support::nodes::{self, LocalNodes, PKI, free_ports};
@@ -152,11 +153,6 @@ impl Fixture {
         self.begin_to_serve(node).serving()
     }
 
-    /// The same, and replaces a writer whose guest runs.
-    pub fn take_over(&mut self, node: usize) -> Writer {
-        self.begin_to_serve_with(node, &["--take-over"]).serving()
-    }
-
     pub fn begin_to_serve(&mut self, node: usize) -> Writer {
         self.begin_to_serve_with(node, &[])
     }
@@ -165,12 +161,6 @@ impl Fixture {
         let mut command = self.serve_command(node);
         command.args(arguments);
         self.nodes.begin_to_serve(node, command)
-    }
-
-    /// Has another process take over from a writer.
-    pub fn replace(&mut self, node: usize, writer: Writer) -> Writer {
-        let command = self.serve_command(node);
-        self.nodes.replace(node, command, writer)
     }
 
     fn serve_command(&self, node: usize) -> Command {
@@ -263,11 +253,6 @@ impl Fixture {
         nodes::assert_equal(&self.copy(0), (1..NODES).map(|node| self.copy(node)));
     }
 
-    /// Whether there is a folder for copies on a node.
-    pub fn has_folder(&self, node: usize) -> bool {
-        self.nodes.path(&name(node)).exists()
-    }
-
     /// Starts a process with a node's certificate.
     pub fn start_on(&self, node: usize, what: &str, mut command: Command) -> Process {
         self.nodes.identify(node, &mut command);
@@ -301,6 +286,55 @@ impl Fixture {
         }
     }
 }
+
+impl Site for Fixture {
+    fn serve(&mut self, node: usize) -> Writer {
+        Fixture::serve(self, node)
+    }
+
+    fn take_over(&mut self, node: usize) -> Writer {
+        self.begin_to_serve_with(node, &["--take-over"]).serving()
+    }
+
+    fn replace(&mut self, node: usize, writer: Writer) -> Writer {
+        let command = self.serve_command(node);
+        self.nodes.replace(node, command, writer)
+    }
+
+    fn start_replica(&mut self, node: usize) {
+        Fixture::start_replica(self, node);
+    }
+
+    fn kill_replica(&mut self, node: usize) {
+        Fixture::kill_replica(self, node);
+    }
+
+    fn await_in_sync(&self, _: &Writer, count: usize) {
+        self.await_column("IN-SYNC", &format!("{count}/{NODES}"));
+    }
+
+    fn await_served_on(&self, _: &Writer, node: usize) {
+        self.await_column("WRITER", &name(node));
+    }
+
+    fn assert_equal(&self) {
+        Fixture::assert_equal(self);
+    }
+
+    fn has_folder(&self, node: usize) -> bool {
+        self.copies(node).exists()
+    }
+}
+
+/// The API server ends, and starts again.
+pub const STOPPED: Outage<Fixture> =
+    Outage { begin: |fixture| fixture.cluster.stop_api_server(), end: |fixture| fixture.cluster.start_api_server() };
+
+/// The API server takes connections, and answers nothing.
+pub const HUNG: Outage<Fixture> = Outage {
+    begin: |fixture| fixture.cluster.signal_api_server(Signal::STOP),
+    end: |fixture| fixture.cluster.signal_api_server(Signal::CONT),
+};
 
 /// Starts an API server that has `deploy/`.
 fn start_cluster() -> Arc<Cluster> {

@@ -10,7 +10,6 @@ use admin::volume_status::CopyState;
 use block_io::statistics::PvcRef;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use support::cluster::Cluster;
 use support::guest::Guest;
 use support::model::{BLOCK, Model};
 use support::nodes::status;
@@ -19,11 +18,10 @@ use support::serving::Serving;
 use support::workload::{Load, Manner};
 use support::{PATIENCE, wait_until};
 
-use super::fixture::{Fixture, NODES, SECRET, VOLUME, deployed, fail, name, succeed};
+use super::fixture::{Fixture, HUNG, NODES, SECRET, STOPPED, VOLUME, deployed, fail, name, succeed};
 use super::views::replace_status;
 use crate::kubernetes::controller::DEPLOY;
-
-const BLOCKS: usize = (64 << 20) / BLOCK;
+use crate::stories::{self, BLOCKS, Busy, DISKLESS};
 
 #[test]
 fn attach_by_name_and_kubectl_columns() {
@@ -272,80 +270,30 @@ fn concurrent_attach_has_one_winner() {
 
 #[test]
 fn writer_is_replaced_under_load() {
-    let mut fixture = Fixture::start().with_volume();
-    let mut writer = fixture.serve(0);
-    fixture.await_column("IN-SYNC", "3/3");
-    let load = Load::start(&writer.socket, Model::new(BLOCKS), Manner::usual(68));
-    for _ in 0..3 {
-        load.await_progress(200);
-        writer = fixture.replace(0, writer);
-    }
-    load.await_progress(200);
-    load.finish();
-    fixture.await_column("IN-SYNC", "3/3");
-    writer.process.terminate();
+    stories::writer_is_replaced_under_load(&mut Fixture::start().with_volume());
 }
 
 #[test]
 fn take_over_replaces_writer() {
-    let mut fixture = Fixture::start().with_volume();
-    let mut old = fixture.serve(0);
-    let load = Load::start(&old.socket, Model::new(BLOCKS), Manner::usual(62));
-    load.await_progress(500);
-    let new = fixture.take_over(1);
-    let model = load.abandon();
-    old.process.await_line("another process has taken over the volume");
-    old.process.terminate();
-    fixture.await_column("WRITER", "node-b");
-    Load::start(&new.socket, model, Manner::usual(63)).finish();
-    fixture.await_column("IN-SYNC", "3/3");
-    new.process.terminate();
-    fixture.assert_equal();
+    stories::volume_moves_between_nodes(&mut Fixture::start().with_volume());
 }
 
 #[test]
 fn io_continues_without_api_server_until_a_copy_is_lost() {
-    without_api_server(Cluster::stop_api_server, Cluster::start_api_server);
-}
-
-fn without_api_server(away: impl Fn(&Cluster), back: impl Fn(&Cluster)) {
-    let mut fixture = Fixture::start_alone().with_volume();
-    let mut writer = fixture.serve(0);
-    let load = Load::start(&writer.socket, Model::new(BLOCKS), Manner::usual(64));
-    load.await_progress(200);
-    away(&fixture.cluster);
-    load.await_progress(1000);
-    fixture.kill_replica(2);
-    writer.process.await_line("cannot store view");
-    // No write is acknowledged that the lost copy lacks.
-    load.await_standstill("a copy is lost and the view cannot be changed");
-    back(&fixture.cluster);
-    load.await_progress(500);
-    fixture.await_column("IN-SYNC", "2/3");
-    fixture.start_replica(2);
-    fixture.await_column("IN-SYNC", "3/3");
-    load.finish();
-    writer.process.terminate();
-    fixture.assert_equal();
+    stories::io_continues_without_store_until_a_copy_is_lost(&mut Fixture::start_alone().with_volume(), STOPPED);
 }
 
 #[test]
 fn sigterm_ends_serve_that_waits_for_api_server() {
     let mut fixture = Fixture::start_alone().with_volume();
-    let ends = |fixture: &mut Fixture, waits: &dyn Fn(&mut Process)| {
-        let mut writer = fixture.begin_to_serve(0);
-        waits(&mut writer.process);
-        writer.process.signal(Signal::TERM);
-        let status = writer.process.await_end();
-        let said = writer.process.said();
-        assert!(status.success() && said.contains("stopped before"), "{status}: {said}");
-    };
     fixture.cluster.signal_api_server(Signal::STOP);
-    ends(&mut fixture, &Process::await_first_wait);
+    stories::sigterm_ends_serve_that_waits(fixture.begin_to_serve(0), Process::await_first_wait);
     fixture.cluster.signal_api_server(Signal::CONT);
     let view = fixture.view_number();
     fixture.cluster.stop_api_server();
-    ends(&mut fixture, &|process| process.await_line("cannot get volume"));
+    stories::sigterm_ends_serve_that_waits(fixture.begin_to_serve(0), |process| {
+        process.await_line("cannot get volume")
+    });
     fixture.cluster.start_api_server();
     assert_eq!(fixture.view_number(), view, "nothing was claimed");
     fixture.serve(0).process.terminate();
@@ -470,42 +418,21 @@ mod tier_long {
 
     #[test]
     fn io_continues_with_hung_api_server_until_a_copy_is_lost() {
-        without_api_server(
-            |cluster| cluster.signal_api_server(Signal::STOP),
-            |cluster| cluster.signal_api_server(Signal::CONT),
-        );
+        stories::io_continues_without_store_until_a_copy_is_lost(&mut Fixture::start_alone().with_volume(), HUNG);
     }
 
     #[test]
     fn attach_by_name_without_local_copy() {
         let mut fixture = Fixture::start_alone().with_volume();
-        let home = NODES;
-        let mut old = fixture.serve(home);
-        fixture.await_column("WRITER", "node-d");
+        let busy = Busy::start(&mut fixture, DISKLESS);
         fixture.await_column("READY", "True");
-        let mut load = Load::start(&old.socket, Model::new(BLOCKS), Manner::usual(65));
-        load.await_progress(300);
         fixture.kill_replica(0);
         fixture.await_column("IN-SYNC", "2/3");
-        load.await_progress(300);
+        busy.load.await_progress(300);
         fixture.start_replica(0);
         fixture.await_column("IN-SYNC", "3/3");
-        // To a member and back.
-        for node in [1, home] {
-            load.await_progress(300);
-            let new = fixture.take_over(node);
-            let model = load.abandon();
-            old.process.await_line("another process has taken over the volume");
-            old.process.terminate();
-            fixture.await_column("WRITER", &name(node));
-            load = Load::start(&new.socket, model, Manner::usual(66));
-            old = new;
-        }
-        fixture.await_column("IN-SYNC", "3/3");
-        load.finish();
-        old.process.terminate();
-        fixture.assert_equal();
-        assert!(!fixture.has_folder(home), "nothing is stored on the node");
+        busy.load.await_progress(300);
+        stories::volume_moves_to_a_copy_and_back(&mut fixture, busy);
         let refused: Vec<_> = fixture.requests().into_iter().filter(|request| request.ends_with(" 403")).collect();
         assert_eq!(refused, [] as [String; 0], "deploy/ grants what it takes");
 
@@ -522,7 +449,7 @@ mod tier_long {
             "-p",
             patch,
         ]);
-        let mut writer = fixture.begin_to_serve(home);
+        let mut writer = fixture.begin_to_serve(DISKLESS);
         assert_eq!(writer.process.await_end().code(), Some(1));
         let said = writer.process.said();
         assert!(said.contains("its sector size is 512 and that of its copies is 4096: set it back"), "{said}");

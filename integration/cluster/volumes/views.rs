@@ -5,12 +5,13 @@ use std::time::Duration;
 use kubernetes::Access;
 use model::ViewNumber;
 use serde_json::{Value, json};
-use support::views::{ID, assert_one_swaps, damage, swap_through, view};
+use support::views::{ID, damage, swap_through, view};
 use uuid::Uuid;
 use view_store::kubernetes::ClusterVolume;
-use view_store::{KubernetesViews, RecordDamage, Swap, ViewStore, ViewStoreError};
+use view_store::{KubernetesViews, RecordDamage, ViewStore, ViewStoreError};
 
-use super::fixture::{Fixture, VOLUME};
+use super::fixture::{Fixture, STOPPED, VOLUME};
+use crate::stories;
 
 fn views(fixture: &Fixture) -> KubernetesViews {
     let access = Access { kubeconfig: Some(fixture.cluster.admin_kubeconfig()), context: None };
@@ -30,25 +31,10 @@ pub fn replace_status(fixture: &Fixture, change: impl FnOnce(&mut Value)) {
 #[test]
 fn view_changes_by_compare_and_swap() {
     let fixture = Fixture::start();
-    let mut store = views(&fixture);
-    assert!(matches!(store.create(&view(1)), Err(ViewStoreError::NotFound { .. })));
+    assert!(matches!(views(&fixture).create(&view(1)), Err(ViewStoreError::NotFound { .. })));
     fixture.cluster.apply(&fixture.manifest().to_string());
-    assert!(matches!(store.load(), Err(ViewStoreError::NotFound { .. })));
-    store.create(&view(1)).expect("the first view");
-    assert!(matches!(store.create(&view(1)), Err(ViewStoreError::Exists { .. })));
-    assert_eq!(store.load().expect("the view"), view(1));
-
-    let mut other = views(&fixture);
-    assert_eq!(other.swap(ViewNumber(1), &view(2)).expect("a swap"), Swap::Stored);
-    assert_eq!(store.swap(ViewNumber(1), &view(2)).expect("a swap"), Swap::Conflict(view(2)));
-    // A change of another field does not make a swap fail.
     let label = ["-n", &fixture.namespace, "label", "volumes.sealblk.io", VOLUME, "rack=7"];
-    fixture.cluster.kubectl(&label);
-    assert_eq!(store.swap(ViewNumber(2), &view(3)).expect("a swap"), Swap::Stored);
-    assert!(matches!(store.swap(ViewNumber(3), &view(3)), Err(ViewStoreError::NotNext { .. })));
-
-    // Of many concurrent swaps one succeeds.
-    assert_one_swaps(|| views(&fixture), 3);
+    stories::view_changes_by_compare_and_swap(|| views(&fixture), || _ = fixture.cluster.kubectl(&label));
 }
 
 #[test]
@@ -59,11 +45,8 @@ fn view_restored_from_backup_is_detected() {
     store.create(&view(7)).expect("a view");
 
     let backup = fixture.object()["status"].clone();
-    assert_eq!(store.swap(ViewNumber(7), &view(8)).expect("a swap"), Swap::Stored);
-    replace_status(&fixture, |status| *status = backup.clone());
-    let went_back = RecordDamage::WentBack { seen: ViewNumber(8), found: ViewNumber(7) };
-    assert_eq!(damage(store.swap(ViewNumber(7), &view(8))), went_back);
-    assert_eq!(damage(store.load()), went_back);
+    let restore = || replace_status(&fixture, |status| *status = backup.clone());
+    stories::view_restored_from_backup_is_detected(&mut store, restore);
 
     let mut store = views(&fixture);
     store.load().expect("the view");
@@ -84,15 +67,10 @@ fn view_restored_from_backup_is_detected() {
 
 #[test]
 fn swap_outcome_without_api_server() {
-    let fixture = Fixture::start_alone();
+    let mut fixture = Fixture::start_alone();
     fixture.cluster.apply(&fixture.manifest().to_string());
     let mut store = views(&fixture);
-    store.create(&view(1)).expect("a view");
-    fixture.cluster.stop_api_server();
-    let error = store.swap(ViewNumber(1), &view(2)).expect_err("there is no server");
-    assert!(matches!(error, ViewStoreError::Unavailable { .. }), "{error}");
-    fixture.cluster.start_api_server();
-    assert_eq!(store.swap(ViewNumber(1), &view(2)).expect("a swap"), Swap::Stored);
+    stories::swap_fails_cleanly_without_store(&mut fixture, &mut store, STOPPED);
 
     swap_through(&mut store, 2, || {
         std::thread::sleep(Duration::from_millis(50));

@@ -1,5 +1,6 @@
 //! Clones of a volume with copies, on any nodes, while their parent is away, moves or is deleted.
 
+mod generations;
 mod last_release;
 mod rename;
 
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
-use support::clones::{MIB, SIZE, assert_reads, change, golden, rounds, without_fill, write_image};
+use support::clones::{MIB, SIZE, assert_reads, change, change_during, golden, rounds, without_fill, write_image};
 use support::features::{NO_FEATURES, features};
 use support::guest::Guest;
 use support::networked::{Nodes, Plan, WITHOUT_CLONES, Writer, name, succeed};
@@ -575,13 +576,7 @@ mod tier_long {
         assert!(parent.run(&nodes, "delete", " --yes").contains("Its clones still read its copies"));
         assert!(fail(&mut parent.command(&nodes, "export", " -")).contains("deleted"));
         assert_reads(&mut guest, &content);
-        thread::scope(|scope| {
-            let fill = scope.spawn(|| ask(&nodes, &writer, "fill", &[]));
-            for seed in (3..).take_while(|_| !fill.is_finished()) {
-                change(&mut guest, &mut content, seed);
-                assert_reads(&mut guest, &content);
-            }
-        });
+        change_during(&mut guest, &mut content, || _ = ask(&nodes, &writer, "fill", &[]));
         assert_eq!(count_copies(&nodes), 2);
         (0..2).for_each(|node| nodes.kill_replica(node));
         assert_reads(&mut guest, &content);
@@ -614,24 +609,6 @@ mod tier_long {
                 clone.run(&nodes, "delete", " --yes");
             }
             parent.run(&nodes, "snapshot", " v1");
-        }
-        parent.run(&nodes, "delete", " --yes");
-        assert_eq!(count_copies(&nodes), 0);
-    }
-
-    #[test]
-    fn ten_generations_read_right_with_each_parent_deleted() {
-        let ((mut nodes, mut parent), mut content) = (start(), golden());
-        for generation in 1..=rounds(10) {
-            let clone = parent.clone_on(&nodes, &format!("vm-{generation}"), &[generation % 5]);
-            parent.run(&nodes, "delete", " --yes");
-            let (writer, mut guest) = clone.serve(&mut nodes, DISKLESS, &[]);
-            assert_eq!(origin(&nodes, &writer).is_null(), generation % 9 == 0);
-            change(&mut guest, &mut content, generation as u64);
-            assert_reads(&mut guest, &content);
-            ask(&nodes, &writer, "snapshot", &["v1"]);
-            stop(writer, guest);
-            parent = clone;
         }
         parent.run(&nodes, "delete", " --yes");
         assert_eq!(count_copies(&nodes), 0);

@@ -1,22 +1,18 @@
 //! Reverts, imports and fills leave the last of every copy's file system to the guests, also on other nodes.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rustix::process::Signal;
 use support::loopback::SmallMemory;
-use support::networked::{Nodes, Plan, name, succeed};
+use support::networked::{Nodes, Plan, succeed};
 use support::nodes::fail;
 use support::pattern::pattern;
 use support::process::Process;
-use support::reverts::{
-    free_bytes, is_head_cleared, is_reserving, leave_free, snapshot_names, stop_when, top_layer_bytes,
-};
+use support::reverts::{free_bytes, leave_free, snapshot_names, top_layer_bytes};
+use support::room::{self, CrampedDisk, MARGIN, MIB, SIZE, content};
 use support::timing::repeat_if_late;
 
-const MIB: usize = 1 << 20;
-const SIZE: usize = 48 * MIB;
-const MARGIN: u64 = 10 << 20;
 /// The node with the small file system.
 const SMALL: usize = 1;
 const DISKLESS: usize = 2;
@@ -34,10 +30,32 @@ impl Scene {
         let mut nodes = Nodes::start(&plan);
         let disk = nodes.move_to_memory(SMALL, 20 * MARGIN);
         let scene = Scene { disk, nodes };
-        succeed(&mut scene.import(&content(1)));
-        succeed(&mut scene.nodes.with_view(DISKLESS, &format!("snapshot {} monday --key file:key", scene.nodes.id())));
-        succeed(&mut scene.import(&content(2)));
+        room::prepare(&scene);
         scene
+    }
+
+    fn revert(&self, node: usize, more: &[&str]) -> Command {
+        self.nodes.at_snapshot(node, "revert", "monday", &[&["--key", "file:key"], more].concat())
+    }
+}
+
+impl CrampedDisk for Scene {
+    const NAME_OF_DRIVE: &str = "node node-b";
+
+    fn drive(&self) -> &Path {
+        &self.disk.path
+    }
+
+    fn directory(&self) -> PathBuf {
+        self.nodes.copy(SMALL)
+    }
+
+    fn key(&self) -> Vec<u8> {
+        self.nodes.key()
+    }
+
+    fn snapshot(&self, name: &str) {
+        succeed(&mut self.nodes.with_view(DISKLESS, &format!("snapshot {} {name} --key file:key", self.nodes.id())));
     }
 
     fn import(&self, content: &[u8]) -> Command {
@@ -45,28 +63,13 @@ impl Scene {
         self.nodes.image(DISKLESS, "import", "image")
     }
 
-    fn revert(&self, node: usize, more: &[&str]) -> Command {
-        self.nodes.at_snapshot(node, "revert", "monday", &[&["--key", "file:key"], more].concat())
-    }
-
     fn begin_revert(&self) -> Process {
         Process::start("revert", &self.nodes.path(""), &mut self.revert(DISKLESS, &[]))
     }
 
-    /// Checks each copy by itself.
     fn assert_has(&self, expected: &[u8]) {
-        for node in 0..2 {
-            // The replica may still hold the copy itself.
-            succeed(Command::new("cp").arg("-aT").arg(self.nodes.copy(node)).arg(self.nodes.path("backup")));
-            self.nodes.volume_at(node, "backup".as_ref(), "export", &["copy", "--key", "file:key"]).unwrap();
-            assert!(fs::read(self.nodes.path("copy")).unwrap() == expected, "the copy on {}", name(node));
-            fs::remove_dir_all(self.nodes.path("backup")).unwrap();
-        }
+        self.nodes.assert_each_copy_has(expected);
     }
-}
-
-fn content(seed: u64) -> Vec<u8> {
-    pattern(seed, MIB).repeat(SIZE / MIB)
 }
 
 mod tier_long {
@@ -75,48 +78,27 @@ mod tier_long {
     #[test]
     fn revert_and_import_are_refused_if_another_node_lacks_room() {
         let scene = Scene::new();
-        leave_free(&scene.disk.path, SIZE as u64 + MARGIN / 2);
+        room::leave_too_little_for_a_revert(&scene);
         for node in [0, DISKLESS] {
-            let error = fail(&mut scene.revert(node, &[]));
-            assert!(error.contains("has changed nothing: it needs 48 MiB, but node node-b has"), "{error}");
+            room::revert_is_refused(&scene, &mut scene.revert(node, &[]));
         }
         assert_eq!(snapshot_names(&scene.nodes.copy(0)), ["monday"]);
-        succeed(&mut scene.nodes.with_view(DISKLESS, &format!("snapshot {} tuesday --key file:key", scene.nodes.id())));
-        fs::remove_file(scene.disk.path.join("other-guests")).unwrap();
-        leave_free(&scene.disk.path, SIZE as u64 - MARGIN);
-        let error = fail(&mut scene.import(&content(3)));
-        assert!(
-            error.contains("it needs 48 MiB, but node node-b has") && error.contains("nothing was written"),
-            "{error}"
-        );
-        scene.assert_has(&content(2));
+        room::import_over_a_snapshot_is_refused(&scene, &content(2));
     }
 
     #[test]
     fn revert_gives_up_if_room_shrinks_and_needs_none_once_it_has_begun() {
         repeat_if_late(|timing| {
             let scene = Scene::new();
-            let copy = scene.nodes.copy(SMALL);
-            let mut revert = scene.begin_revert();
-            if !stop_when(timing, &mut revert, || is_reserving(&copy)) {
+            if !room::revert_gives_up_if_room_shrinks(&scene, timing) {
                 return;
             }
-            leave_free(&scene.disk.path, MARGIN + 4 * MIB as u64);
-            revert.signal(Signal::CONT);
-            assert!(!revert.await_end().success());
-            assert!(revert.said().contains("has changed nothing: node node-b has"), "{}", revert.said());
-            assert_eq!(top_layer_bytes(&copy), 0);
-            scene.assert_has(&content(2));
-
-            fs::remove_file(scene.disk.path.join("other-guests")).unwrap();
-            let mut revert = scene.begin_revert();
-            if !stop_when(timing, &mut revert, || is_head_cleared(&copy, &scene.nodes.key())) {
+            assert_eq!(top_layer_bytes(&scene.directory()), 0);
+            if !room::revert_is_killed_and_drive_fills(&scene, timing) {
                 return;
             }
-            revert.kill();
-            scene.disk.fill();
             succeed(&mut scene.revert(0, &[]));
-            assert_eq!(snapshot_names(&copy).len(), 2);
+            assert_eq!(snapshot_names(&scene.directory()).len(), 2);
             scene.assert_has(&content(1));
         });
     }
@@ -152,7 +134,7 @@ mod tier_long {
         assert!(error.contains("the fill cannot go on: node node-b has"), "{error}");
         // The copy has stored some views, too.
         assert!(free_bytes(&scene.disk.path) > MARGIN - MIB as u64);
-        fs::remove_file(scene.disk.path.join("other-guests")).unwrap();
+        room::remove_other_guests(&scene);
         succeed(&mut fill());
         let export = format!("export {id} - --key file:clone-key");
         assert!(succeed(&mut nodes.with_view(DISKLESS, &export)).stdout == content(1));

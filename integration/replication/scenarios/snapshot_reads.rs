@@ -10,7 +10,8 @@ use support::networked::{Nodes, Plan, Writer, name, succeed};
 use support::nodes::fail;
 use support::pattern::pattern;
 use support::paused_export::PausedExport;
-use support::request::{IOERR, Layout, OK, Request};
+use support::request::{Layout, OK, Request};
+use support::snapshot_reads::{DiskWithMonday, deletion_ends_readers};
 use vhost::vhost_user::VhostUserFrontend;
 
 const MIB: usize = 1 << 20;
@@ -46,6 +47,16 @@ impl Scene {
     fn serve(&mut self, node: usize) -> Writer {
         let snapshot = format!("{}@monday", self.nodes.id());
         self.nodes.serve_snapshot(node, &[&snapshot, "--root", &name(node), "--key", "file:key"])
+    }
+}
+
+impl DiskWithMonday for Scene {
+    fn exports(&self, file: &str) -> Vec<Command> {
+        [0, 1, DISKLESS].map(|node| self.export(node, file)).into()
+    }
+
+    fn order(&self, subcommand: &str, arguments: &[&str]) {
+        self.nodes.volume(0, subcommand, arguments).unwrap();
     }
 }
 
@@ -141,16 +152,8 @@ mod tier_system {
     #[test]
     fn deletion_ends_readers_on_all_nodes_without_wrong_data() {
         let mut scene = Scene::new();
-        let paused = [0, 1, DISKLESS].map(|node| PausedExport::begin(&mut scene.export(node, "-")));
         let mut server = scene.serve(DISKLESS);
-        let mut reader = Guest::connect(&server.socket);
-        scene.nodes.volume(0, "delete-snapshot", &["monday", "--wait"]).unwrap();
-        assert!(fail(&mut scene.export(DISKLESS, "-")).contains("has no snapshot monday"));
-        scene.nodes.volume(0, "snapshot", &["monday"]).unwrap();
-        for export in paused {
-            export.finish().assert_cut_short(&scene.monday, "snapshot monday was deleted while it was read");
-        }
-        assert_eq!(reader.call(0, &Request::read(0, 4096)).status, IOERR);
+        deletion_ends_readers(&scene, &scene.monday, &server.socket);
         server.process.await_line("monday was deleted");
     }
 
@@ -192,26 +195,12 @@ mod tier_system {
         writer.process.await_line("has changed the disk since this one used it");
         drop(guest);
         writer.process.terminate();
-        let assert_has = |expected: &[u8]| {
-            for node in 0..PLAN.nodes {
-                // The replica may still hold the copy itself.
-                succeed(Command::new("cp").arg("-aT").arg(nodes.copy(node)).arg(nodes.path("backup")));
-                nodes.volume_at(node, "backup".as_ref(), "export", &["copy", "--key", "file:key"]).unwrap();
-                assert!(
-                    fs::read(nodes.path("copy")).unwrap() == expected,
-                    "the copy on {} in {:?}",
-                    name(node),
-                    nodes.view()
-                );
-                fs::remove_dir_all(nodes.path("backup")).unwrap();
-            }
-        };
-        assert_has(&monday);
+        nodes.assert_each_copy_has(&monday);
 
         // The revert is taken back, and repeated after the disk has grown.
         let kept = said.split_whitespace().find(|word| word.starts_with("before-revert-")).unwrap();
         succeed(&mut revert(1, kept));
-        assert_has(&present);
+        nodes.assert_each_copy_has(&present);
         succeed(&mut nodes.resize(1, "24M"));
         present.extend(pattern(5, 8 * MIB));
         fs::write(nodes.path("image"), &present).unwrap();

@@ -2,6 +2,7 @@
 
 mod direct_reads;
 mod gc;
+mod generations;
 mod last_release;
 mod rename;
 
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use process::probe;
 use serde_json::Value;
-use support::clones::{MIB, SIZE, assert_reads, change, golden, rounds, without_fill, write_image};
+use support::clones::{MIB, SIZE, assert_reads, change, change_during, golden, rounds, without_fill, write_image};
 use support::exporter::Exporter;
 use support::features::{NO_FEATURES, features};
 use support::guest::Guest;
@@ -145,13 +146,7 @@ fn clone_is_ready_at_once_and_fills_under_its_guest_until_it_needs_nobody() {
             fail(&mut host.command("late", "clone golden@v1 late --source-key file:keys/golden"))
                 .contains("no snapshot")
         );
-        thread::scope(|scope| {
-            let fill = scope.spawn(|| succeed(&mut host.volume("fill vm")));
-            for seed in (3..).take_while(|_| !fill.is_finished()) {
-                change(&mut guest, &mut content, seed);
-                assert_reads(&mut guest, &content);
-            }
-        });
+        change_during(&mut guest, &mut content, || _ = succeed(&mut host.volume("fill vm")));
         await_merged(&host.path("golden"));
         assert!(parents.read(0, MIB) == [7; MIB]);
         drop(parents);
@@ -499,29 +494,6 @@ mod tier_long {
         }
         wait_until("the end of the parent", || !host.volumes()[0].starts_with(".deleted-"));
         assert_eq!(host.volumes().len(), 11);
-    }
-
-    #[test]
-    fn twenty_generations_read_right_with_each_parent_deleted() {
-        let (host, mut content, mut parent) = (Host::with_golden(512), golden(), "golden".to_owned());
-        let mut filled = Vec::new();
-        for generation in 1..=20 {
-            let clone = format!("vm-{generation}");
-            if host.clone(&parent, &clone).contains("it is filled\n") {
-                filled.push(generation);
-            }
-            host.delete(&parent);
-            let (served, mut guest) = host.serve(&clone, &[]);
-            change(&mut guest, &mut content, generation);
-            assert_reads(&mut guest, &content);
-            host.run(&clone, &format!("snapshot {clone} v1"));
-            drop(guest);
-            served.terminate();
-            parent = clone;
-        }
-        assert_eq!((filled, host.volumes().len()), (vec![9, 18], 3));
-        host.delete(&parent);
-        assert_eq!(host.volumes(), [""; 0]);
     }
 
     /// `ROUNDS=1000` takes some minutes.

@@ -2,29 +2,23 @@
 
 use std::fs;
 use std::io::Write;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use rustix::process::Signal;
 use support::configuration::Configuration;
 use support::guest::Options;
 use support::loopback::{LoopDevice, Mount, fill};
-use support::nodes::{fail, succeed};
+use support::nodes::succeed;
 use support::paths::sealblk_program;
 use support::pattern::pattern;
 use support::process::Process;
-use support::reverts::{
-    free_bytes, is_head_cleared, is_reserving, leave_free, snapshot_names, stop_when, top_layer_bytes,
-};
+use support::reverts::{free_bytes, leave_free, snapshot_names, top_layer_bytes};
+use support::room::{self, CrampedDisk, MARGIN, MIB, SIZE, content};
 use support::served::Served;
 use support::timing::repeat_if_late;
 use support::volume::{Volume, is_zero};
 use support::wait_until;
 use tempfile::TempDir;
-
-const MIB: usize = 1 << 20;
-const SIZE: usize = 48 * MIB;
-/// A little less than a twentieth of the file system.
-const MARGIN: u64 = 10 << 20;
 
 /// A volume on a small ext4. Its snapshot `monday` has [`content`] 1, and the volume has content 2.
 struct Disk {
@@ -39,9 +33,7 @@ impl Disk {
         let mount = Mount::ext4(LoopDevice::attach(outside.path(), 256 << 20, 512), outside.path());
         let volume = Volume::create_in(&mount.path, Configuration::USUAL, SIZE as u64);
         let disk = Disk { volume, mount, outside };
-        succeed(&mut disk.import(&content(1)));
-        disk.run("snapshot volume monday");
-        succeed(&mut disk.import(&content(2)));
+        room::prepare(&disk);
         disk
     }
 
@@ -64,18 +56,8 @@ impl Disk {
         import.wait_with_output().unwrap()
     }
 
-    fn import(&self, content: &[u8]) -> Command {
-        let image = self.outside.path().join("image");
-        fs::write(&image, content).unwrap();
-        self.command(&format!("import volume {} --raw", image.display()))
-    }
-
     fn export(&self, what: &str) -> Vec<u8> {
         succeed(&mut self.command(&format!("export {what} -"))).stdout
-    }
-
-    fn begin_revert(&self) -> Process {
-        Process::start("revert", self.outside.path(), &mut self.command("revert volume@monday"))
     }
 
     fn snapshots(&self) -> Vec<String> {
@@ -83,8 +65,38 @@ impl Disk {
     }
 }
 
-fn content(seed: u64) -> Vec<u8> {
-    pattern(seed, MIB).repeat(SIZE / MIB)
+impl CrampedDisk for Disk {
+    const NAME_OF_DRIVE: &str = "the file system of the volume";
+
+    fn drive(&self) -> &Path {
+        &self.mount.path
+    }
+
+    fn directory(&self) -> PathBuf {
+        self.volume.directory().to_owned()
+    }
+
+    fn key(&self) -> Vec<u8> {
+        self.volume.key().to_owned()
+    }
+
+    fn snapshot(&self, name: &str) {
+        self.run(&format!("snapshot volume {name}"));
+    }
+
+    fn import(&self, content: &[u8]) -> Command {
+        let image = self.outside.path().join("image");
+        fs::write(&image, content).unwrap();
+        self.command(&format!("import volume {} --raw", image.display()))
+    }
+
+    fn begin_revert(&self) -> Process {
+        Process::start("revert", self.outside.path(), &mut self.command("revert volume@monday"))
+    }
+
+    fn assert_has(&self, expected: &[u8]) {
+        assert!(self.export("volume") == expected);
+    }
 }
 
 mod tier_system {
@@ -105,36 +117,20 @@ mod tier_system {
     #[test]
     fn revert_without_room_is_refused_before_its_first_change() {
         let disk = Disk::new();
-        // It would fit, but only into the margin.
-        leave_free(&disk.mount.path, SIZE as u64 + MARGIN / 2);
-        let free_before = free_bytes(&disk.mount.path);
-        let error = fail(&mut disk.command("revert volume@monday"));
-        assert!(error.contains("has changed nothing: it needs 48 MiB") && error.contains("--discard"), "{error}");
-        assert_eq!(disk.snapshots(), ["monday"]);
-        assert_eq!(free_bytes(&disk.mount.path), free_before);
-        assert!(disk.export("volume") == content(2));
+        room::leave_too_little_for_a_revert(&disk);
+        let free_before = free_bytes(disk.drive());
+        room::revert_is_refused(&disk, &mut disk.command("revert volume@monday"));
+        assert_eq!(free_bytes(disk.drive()), free_before);
+        disk.assert_has(&content(2));
     }
 
     #[test]
     fn revert_gives_its_room_back_if_others_take_the_rest() {
         repeat_if_late(|timing| {
             let disk = Disk::new();
-            let mut revert = disk.begin_revert();
-            if !stop_when(timing, &mut revert, || is_reserving(disk.volume.directory())) {
+            if !room::revert_gives_up_if_room_shrinks(&disk, timing) {
                 return;
             }
-            leave_free(&disk.mount.path, MARGIN + 4 * MIB as u64);
-            revert.signal(Signal::CONT);
-            assert!(!revert.await_end().success());
-            assert!(
-                revert.said().contains("has changed nothing: the file system of the volume has"),
-                "{}",
-                revert.said()
-            );
-            assert!(top_layer_bytes(disk.volume.directory()) < MIB as u64);
-            assert!(disk.export("volume") == content(2));
-
-            fs::remove_file(disk.mount.path.join("other-guests")).unwrap();
             disk.run("revert volume@monday");
             assert!(disk.export("volume") == content(1));
             assert_eq!(disk.snapshots().len(), 2);
@@ -169,13 +165,7 @@ mod tier_system {
         let disk = Disk::new();
         leave_free(&disk.mount.path, MARGIN / 2);
         succeed(&mut disk.import(&content(3)));
-        fs::remove_file(disk.mount.path.join("other-guests")).unwrap();
-
-        disk.run("snapshot volume tuesday");
-        leave_free(&disk.mount.path, SIZE as u64 - MARGIN);
-        let error = fail(&mut disk.import(&content(4)));
-        assert!(error.contains("does not fit: it needs 48 MiB") && error.contains("nothing was written"), "{error}");
-        assert!(disk.export("volume") == content(3));
+        room::import_over_a_snapshot_is_refused(&disk, &content(3));
         // Zeros take no room, also if the image has no holes.
         succeed(&mut disk.import(&[pattern(5, MIB), vec![0; SIZE - MIB]].concat()));
 
@@ -205,12 +195,9 @@ mod tier_long {
         repeat_if_late(|timing| {
             for is_taken_back in [false, true] {
                 let disk = Disk::new();
-                let mut revert = disk.begin_revert();
-                if !stop_when(timing, &mut revert, || is_head_cleared(disk.volume.directory(), disk.volume.key())) {
+                if !room::revert_is_killed_and_drive_fills(&disk, timing) {
                     return;
                 }
-                revert.kill();
-                fill(&disk.mount.path);
                 let snapshots = disk.snapshots();
                 let kept = &snapshots[1];
                 if is_taken_back {

@@ -18,6 +18,7 @@ use support::request::{IOERR, OK, Request, WRITE_ZEROES};
 use support::reverts::{is_head_cleared, snapshot_names, stop_when};
 use support::served::Served;
 use support::serving::Serving;
+use support::snapshot_reads::{DiskWithMonday, deletion_ends_readers};
 use support::timing::repeat_if_late;
 use support::volume::{Volume, is_zero};
 use vhost::vhost_user::VhostUserFrontend;
@@ -90,6 +91,16 @@ impl Disk {
     }
 }
 
+impl DiskWithMonday for Disk {
+    fn exports(&self, file: &str) -> Vec<Command> {
+        vec![self.command(&format!("export volume@monday {file}"))]
+    }
+
+    fn order(&self, subcommand: &str, arguments: &[&str]) {
+        self.run(&format!("{subcommand} volume {}", arguments.join(" ")));
+    }
+}
+
 fn allocated_mib(file: &Path) -> u64 {
     file.metadata().unwrap().blocks() * 512 / MIB as u64
 }
@@ -135,16 +146,9 @@ fn snapshot_is_read_while_guest_writes_and_others_are_merged() {
 fn deletion_ends_readers_without_wrong_data() {
     let (mut disk, _served, mut guest, monday) = Disk::with_monday(Configuration::USUAL);
     disk.write(&mut guest, 0, &pattern(3, 12 * MIB));
-    let paused = PausedExport::begin(&mut disk.command("export volume@monday -"));
     let server = disk.serve("volume@monday", &[]);
-    let mut reader = Guest::connect(server.socket());
-    disk.run("delete-snapshot volume monday --wait");
-    assert!(fail(&mut disk.command("export volume@monday image")).contains("has no snapshot monday"));
+    deletion_ends_readers(&disk, &monday, server.socket());
     assert!(!disk.path("image").exists());
-    // Another one of the same name is not the one that they read.
-    disk.snapshot("monday");
-    paused.finish().assert_cut_short(&monday, "snapshot monday was deleted while it was read");
-    assert_eq!(reader.call(0, &Request::read(0, 4096)).status, IOERR);
     support::wait_until("the reason is logged", || server.log().contains("monday was deleted"));
 }
 

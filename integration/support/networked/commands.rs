@@ -1,9 +1,10 @@
 //! The commands that an administrator gives on one of the [`Nodes`].
 
+use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use super::{Nodes, name};
+use super::{Nodes, name, succeed};
 
 impl Nodes {
     /// Runs a `sealblk volume` subcommand on a node, for the volume that is served there. Returns its output, or its
@@ -74,6 +75,22 @@ impl Nodes {
         command.args(words.split(' ')).args(["--view", "file:views", "--root", &name(node)]);
         self.nodes.identify(node, &mut command);
         command
+    }
+
+    /// Exports each copy by itself, and checks its content.
+    pub fn assert_each_copy_has(&self, expected: &[u8]) {
+        for node in 0..self.nodes.count() {
+            // The replica may still hold the copy itself.
+            succeed(Command::new("cp").arg("-aT").arg(self.copy(node)).arg(self.path("backup")));
+            self.volume_at(node, "backup".as_ref(), "export", &["copy", "--key", "file:key"]).unwrap();
+            assert!(
+                fs::read(self.path("copy")).unwrap() == expected,
+                "the copy on {} in {:?}",
+                name(node),
+                self.view()
+            );
+            fs::remove_dir_all(self.path("backup")).unwrap();
+        }
     }
 
     /// The command `sealblk volume resize` on a node, for a volume that is not served.
