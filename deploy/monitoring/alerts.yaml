@@ -132,7 +132,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: '{{ $labels.name }} has blocks that cannot be read, the first at byte {{ $value | printf "%.0f" }}'
-      description: "`sealblk disk status` lists them. The guest gets I/O errors there, and backups fail."
+      description: "`sealblk disk status` lists them. The guest gets I/O errors there, and backups lack those blocks."
   # Upkeep has no series for a copy until a block was healed there.
   - alert: SealblkBlocksHealed
     expr: >-
