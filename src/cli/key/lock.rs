@@ -32,10 +32,10 @@ const LOCK_EXAMPLES: &str = "  \
 #[derive(Args)]
 #[command(after_help = usage::examples(UNLOCK_EXAMPLES))]
 pub struct UnlockArgs {
-    /// Take the host key from the recovery file, or from standard input with -
+    /// Take the host key from the unlock file, or from standard input with -
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
-    /// The recovery file is that of another host, whose key files this host is to read until its next boot
+    /// The unlock file is that of another host, whose key files this host is to read until its next boot
     #[arg(long, requires = "from", conflicts_with = "for_good")]
     foreign: bool,
     /// Store all keys unencrypted again, and remove the seal

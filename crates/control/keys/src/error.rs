@@ -39,7 +39,7 @@ pub enum KeyError {
     Read { path: PathBuf, source: io::Error },
     #[error("key file {} is locked, and {reason}", .path.display())]
     Locked { path: PathBuf, reason: Shut },
-    #[error("{} is the recovery file of a locked host, which only `sealblk key unlock --from` takes", .path.display())]
+    #[error("{} is the unlock file of a locked host, which only `sealblk key unlock --from` takes", .path.display())]
     RecoveryFile { path: PathBuf },
     #[error("the wrapping key in {} is mistyped or cut short: compare it with the original", .path.display())]
     Mistyped { path: PathBuf },

@@ -34,7 +34,7 @@ pub struct LockedFile {
 /// Why a locked file does not open.
 #[derive(Debug, thiserror::Error)]
 pub enum Shut {
-    #[error("its host key {0} is not open: run `sealblk key unlock`, if need be with --from and the recovery file")]
+    #[error("its host key {0} is not open: run `sealblk key unlock`, if need be with --from and the unlock file")]
     NoHostKey(KeyId),
     #[error("only root and the service of its disk can open it")]
     NotPermitted,
@@ -148,7 +148,7 @@ fn wrapping(host_key: &XtsKey) -> Wrapping<'_> {
     Wrapping { key: host_key, volume: Uuid::nil(), context: CONTEXT }
 }
 
-/// The beginning of a recovery file.
+/// The beginning of an unlock file.
 pub const RECOVERY_HEADING: &str = "# sealblk host key";
 /// The suffix of the files that [`LockedFile::lent_file`] names.
 pub const LENT_SUFFIX: &str = "lent";

@@ -144,7 +144,7 @@ fn recovery_file_opens_a_host_after_a_firmware_update_and_the_lock_can_go() {
     site.fail(A, &site.remedy(A, "sealblk key unlock"));
     site.run(A, "systemctl is-system-running --wait; systemctl start ssh && systemctl stop sealblk-unlock");
     site.flush_tpm();
-    assert!(site.fail(A, "sealblk key unlock --from /root/site.key").contains("no recovery file"));
+    assert!(site.fail(A, "sealblk key unlock --from /root/site.key").contains("no unlock file"));
     assert!(
         site.run(D, "ssh 10.0.0.1 sealblk key unlock --from - </root/host.key").contains("sealed the host key anew")
     );

@@ -363,7 +363,7 @@ problems! {
     /// The seal of a locked host is missing or damaged.
     SealLost => Service,
         "they are locked, and their seal is missing or damaged",
-        "read -rp 'Recovery file, a new one, and what seals the key: ' old new sealer && sealblk key unlock --from \"$old\" && sealblk key lock \"$new\" --with \"$sealer\"";
+        "read -rp 'Unlock file, a new one, and what seals the key: ' old new sealer && sealblk key unlock --from \"$old\" && sealblk key lock \"$new\" --with \"$sealer\"";
     /// The seal has not opened since the boot.
     KeysShut { reason: String } => Service, "they are locked, so no disk can start: {reason}", "{UNLOCK}";
     /// The seal would not open at the next boot.
@@ -372,7 +372,7 @@ problems! {
         "sealblk key unlock    # tries again; `sealblk key lock` seals the key anew";
     /// The service `sealblk-unlock` is not enabled.
     UnlockDisabled => Service, "no service would unlock them at a boot", "systemctl enable --now sealblk-unlock";
-    /// A locked host has keys that are plain, or under an earlier recovery file.
+    /// A locked host has keys that are plain, or under an earlier unlock file.
     LockUnfinished { reason: &'static str } => Certificate, "{reason}", "sealblk key lock";
     /// The host's keys are not locked.
     PlainKeys => Warning,

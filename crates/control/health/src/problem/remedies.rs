@@ -126,7 +126,7 @@ pub fn has_authority() -> bool {
     SiteFiles::new(&Root::new("/")).authority().exists()
 }
 
-pub const UNLOCK: &str = "sealblk key unlock    # if that fails, add --from and the recovery file";
+pub const UNLOCK: &str = "sealblk key unlock    # if that fails, add --from and the unlock file";
 pub const AS_ROOT: &str = "sudo sealblk status";
 pub const CHECK_CONFIG: &str = "sealblk check-config";
 pub const WRAP: &str = "sealblk key wrap";

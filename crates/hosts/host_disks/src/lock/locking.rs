@@ -89,7 +89,7 @@ impl Locking {
         Ok(Locking { host: host.clone(), memory, host_key, seal, replaced })
     }
 
-    /// The content of the recovery file.
+    /// The content of the unlock file.
     pub fn recovery_text(&self) -> Zeroizing<String> {
         let host_name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let mut text = Zeroizing::new(String::with_capacity(RECOVERY_BYTES_MAX));
@@ -99,7 +99,7 @@ impl Locking {
         text
     }
 
-    /// Writes the recovery file, and reads it back. A file that has this key already stays as it is.
+    /// Writes the unlock file, and reads it back. A file that has this key already stays as it is.
     pub fn save_recovery(&self, file: &Path) -> Result<(), DiskError> {
         let has_key = || key_in(file).is_some_and(|key| KeyId::of(&key) == self.seal.host_key);
         if has_key() {
@@ -159,7 +159,7 @@ pub(super) fn check_all_open(files: &[KeyFile]) -> Result<(), DiskError> {
     files.iter().try_for_each(|file| file.open().map(drop))
 }
 
-/// The host key for a recovery file: a new one, or the one that the same command has written there before.
+/// The host key for an unlock file: a new one, or the one that the same command has written there before.
 fn key_for(file: &Path, memory: &Memory) -> Result<XtsKey, DiskError> {
     if !is_taken(file) || is_empty_file(file) {
         return Ok(new_volume_key()?);

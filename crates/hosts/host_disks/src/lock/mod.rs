@@ -55,7 +55,7 @@ pub use unlocking::{Recovered, lend, open_foreign, open_seal, recover, remove_lo
 pub enum LockError {
     #[error("the keys of this host are not locked: see `sealblk key lock --help`")]
     NotLocked,
-    #[error("the keys of this host are locked: run `sealblk key unlock`, if need be with --from and the recovery file")]
+    #[error("the keys of this host are locked: run `sealblk key unlock`, if need be with --from and the unlock file")]
     Shut,
     #[error("name a new file for the recovery key, and say with --with what seals the host key")]
     Incomplete,
@@ -65,11 +65,11 @@ pub enum LockError {
     NotReopened { sealer: Sealer, source: SealError },
     #[error("{sealer} does not open the host key: {source}")]
     NotOpened { sealer: Sealer, source: SealError },
-    #[error("the seal {} is damaged: unlock with --from and the recovery file, and run `sealblk key lock` anew", .0.display())]
+    #[error("the seal {} is damaged: unlock with --from and the unlock file, and run `sealblk key lock` anew", .0.display())]
     DamagedSeal(PathBuf),
     #[error("the seal {} is of a newer sealblk", .0.display())]
     NewerSeal(PathBuf),
-    #[error("{} is no recovery file of `sealblk key lock`", .0.display())]
+    #[error("{} is no unlock file of `sealblk key lock`", .0.display())]
     NoRecoveryFile(PathBuf),
     #[error(
         "that file has the host key {found}, and this host's is {needed}: the file is mistyped, outdated, or of another host. For \
@@ -110,7 +110,7 @@ pub fn state(root: &Root) -> LockState {
     }
 }
 
-/// Whether a `key lock` was interrupted while it replaced the host key, so that the earlier recovery file still opens some keys.
+/// Whether a `key lock` was interrupted while it replaced the host key, so that the earlier unlock file still opens some keys.
 pub fn has_earlier_host_key(root: &Root) -> bool {
     matches!(Seal::read(root), Ok(Some(seal)) if seal.has_earlier_keys())
 }

@@ -1,4 +1,4 @@
-//! `key unlock`: opens the host key by its seal or by the recovery file, or makes all key files plain again.
+//! `key unlock`: opens the host key by its seal or by the unlock file, or makes all key files plain again.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ use keys::locked;
 use keys::ring::KeyId;
 use process::small_file;
 
-/// The state of the seal after the recovery file has opened a host.
+/// The state of the seal after the unlock file has opened a host.
 pub enum Recovered {
     /// The host has no seal.
     NoSeal,
@@ -36,7 +36,7 @@ pub fn open_seal(host: &Host) -> Result<Sealer, DiskError> {
     Ok(seal.with)
 }
 
-/// Opens the host key by its recovery file.
+/// Opens the host key by its unlock file.
 pub fn recover(host: &Host, file: &Path) -> Result<Recovered, DiskError> {
     let host_key = read_recovery(host, file)?;
     let found = KeyId::of(&host_key);

@@ -49,8 +49,7 @@ pub fn are_keys_shut() -> bool {
 
 fn judge_plain_keys_of_locked_host(root: &Root, report: &mut HostReport) {
     if lock::has_earlier_host_key(root) {
-        report
-            .add(Problem::LockUnfinished { reason: "the earlier recovery file still opens some of them" }.of(SUBJECT));
+        report.add(Problem::LockUnfinished { reason: "the earlier unlock file still opens some of them" }.of(SUBJECT));
     }
     let plain = lock::plain_keys(root);
     for file in plain.lockable {
