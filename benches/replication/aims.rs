@@ -46,6 +46,16 @@ pub fn judge(table: &Table) -> Vec<Verdict> {
             finding: series.flushes().map(|figure| Finding { figure, holds: figure.median < FLUSHES_BOUND }),
         });
     }
+    if table.row.workload.write
+        && let Some(before) = table.series.iter().find(|series| series.kind == Kind::Before)
+    {
+        let ratio = series.ratio_to(before, |figures| figures.cpu_us);
+        verdicts.push(Verdict {
+            case: table.title(),
+            aim: "at most 1.1 of the CPU time before".to_owned(),
+            finding: Some(Finding { figure: ratio, holds: ratio.median <= 1.1 }),
+        });
+    }
     verdicts
 }
 

@@ -104,7 +104,7 @@ impl Served {
         let size = disk.size;
         let programs = match kind {
             Kind::Limit | Kind::FlushedLimit | Kind::OneCopy => plain(sealblk, folder, &socket, size)?,
-            Kind::ThreeCopies | Kind::Remote => three_copies(kind, sealblk, folder, &socket, size)?,
+            Kind::ThreeCopies | Kind::Before | Kind::Remote => three_copies(kind, sealblk, folder, &socket, size)?,
             Kind::Clone => clone(sealblk, folder, &socket, size)?,
             Kind::Ceph => ceph::start(folder, &socket, size)?,
         };

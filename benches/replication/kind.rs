@@ -17,6 +17,8 @@ pub enum Kind {
     OneCopy,
     /// Three copies, served on a host with a copy.
     ThreeCopies,
+    /// The same with the program that `BEFORE` names.
+    Before,
     /// Three copies, served on a host without a copy.
     Remote,
     /// A new clone with three copies, served on a host with a copy.
@@ -41,6 +43,7 @@ impl Kind {
             Kind::FlushedLimit => "flushed",
             Kind::OneCopy => "one-copy",
             Kind::ThreeCopies => "three-copies",
+            Kind::Before => "before",
             Kind::Remote => "remote",
             Kind::Clone => "clone",
             Kind::Ceph => "ceph",
@@ -53,6 +56,7 @@ impl Kind {
             Kind::FlushedLimit => "the limit, flushed",
             Kind::OneCopy => "one plain disk",
             Kind::ThreeCopies => "3 copies, one local",
+            Kind::Before => "3 copies, before",
             Kind::Remote => "3 copies, none local",
             Kind::Clone => "new clone, 3 copies",
             Kind::Ceph => "Ceph, 3 copies",
@@ -66,7 +70,7 @@ impl Kind {
             Kind::FlushedLimit => row.workload.write && row.flushing == Flushing::Never,
             Kind::OneCopy => disk.is_full,
             Kind::Clone => !row.workload.write,
-            Kind::ThreeCopies | Kind::Remote | Kind::Ceph => true,
+            Kind::ThreeCopies | Kind::Before | Kind::Remote | Kind::Ceph => true,
         }
     }
 

@@ -3,8 +3,8 @@
 //! written at once. The baseline of reads is one plain disk. The limit is also measured with a flush each second,
 //! which shows what the checkpoints cost on this drive.
 //!
-//! All disks have the default settings, and so checksums. **The aim** of writes is 0.9 of the limit at depth, and 0.65
-//! at depth 1.
+//! All disks have the default settings, and so checksums. **The aim** of writes is 0.9 of the limit at depth, 0.65
+//! at depth 1, and 0.85 with a flush after each write.
 //!
 //! Each row is measured in rounds. A round runs every back end once, in an order that changes. The machine drifts, so
 //! what counts is the ratio to the baseline within a round. A missed aim fails the run, with a line that names it.
@@ -23,6 +23,7 @@
 //! | `BACKENDS` | all | some of them, in the same way. The baselines always run |
 //! | `CEPH` | 0 | 1 adds Ceph to the back ends |
 //! | `SEALBLK` | the program of this build | the program to measure |
+//! | `BEFORE` | none | an earlier program, whose three copies are measured in turns |
 
 #![allow(clippy::disallowed_methods)]
 
@@ -71,6 +72,7 @@ fn main() -> ExitCode {
 /// The settings of a run.
 struct Bench {
     sealblk: Sealblk,
+    before: Option<Sealblk>,
     rounds: usize,
     seconds: f64,
     place: PathBuf,
@@ -85,7 +87,12 @@ impl Bench {
         if number("CEPH", 0.0, 0.0, 1.0)? == 1.0 {
             kinds.push(Kind::Ceph);
         }
+        let before = Sealblk::named_by("BEFORE")?;
+        if before.is_some() {
+            kinds.push(Kind::Before);
+        }
         Ok(Bench {
+            before,
             sealblk: Sealblk::under_test()?,
             rounds: number("ROUNDS", 5.0, 1.0, 1000.0)? as usize,
             seconds: number("SECONDS", 2.0, 0.05, 3600.0)?,
@@ -121,7 +128,11 @@ impl Bench {
         let mut backends = Vec::new();
         for kind in kinds {
             eprintln!("  {}: making a {disk}", kind.name());
-            backends.push(Backend::start(kind, &self.sealblk, &scratch, disk)?);
+            let sealblk = match &self.before {
+                Some(before) if kind == Kind::Before => before,
+                _ => &self.sealblk,
+            };
+            backends.push(Backend::start(kind, sealblk, &scratch, disk)?);
         }
         scratch.sync()?;
 

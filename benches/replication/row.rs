@@ -25,7 +25,7 @@ pub const ROWS: [Row; 6] = [
     Row { workload: SEQUENTIAL_READ, flushing: Flushing::Never, ratio_min: None },
     Row { workload: RANDOM_WRITE, flushing: Flushing::Never, ratio_min: Some(0.9) },
     Row { workload: SINGLE_WRITE, flushing: Flushing::Never, ratio_min: Some(0.65) },
-    Row { workload: FLUSHED_WRITE, flushing: Flushing::AfterEachWrite, ratio_min: None },
+    Row { workload: FLUSHED_WRITE, flushing: Flushing::AfterEachWrite, ratio_min: Some(0.85) },
     Row { workload: SEQUENTIAL_WRITE, flushing: Flushing::Never, ratio_min: Some(0.9) },
 ];
 
