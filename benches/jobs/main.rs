@@ -2,7 +2,7 @@
 //!
 //! | part | compares | aim |
 //! | --- | --- | --- |
-//! | `full` | each job on a full disk with `dd` for as many files | 0.85 of its rate, and 4 processor seconds a GiB to write three copies |
+//! | `full` | each job on a full disk with `dd` for as many files | 0.85 of its rate, and 4 processor seconds a GiB to write three copies, or 5 to scrub them |
 //! | `thin` | the same data in a disk of 1 TiB and in one of 10 GiB | at most twice the time |
 //! | `link` | a round trip of 2 ms between the nodes with none, through the same relay | 0.8 of the rate |
 //!
@@ -104,6 +104,7 @@ impl Bench {
                 cpu <= 4.0 || !["import", "restore", "fill"].contains(job),
                 format!("{job} takes {cpu:.1} processor seconds"),
             );
+            self.aim(cpu <= 5.0 || *job != "scrub", format!("scrub takes {cpu:.1} processor seconds"));
         }
         Ok(())
     }

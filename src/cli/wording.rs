@@ -10,7 +10,7 @@
 //! | `volume ID` or `volume DIR`, of a disk that the user has named | `disk NAME` |
 //! | `DIR is in use`, of such a disk | `disk NAME is in use` |
 //!
-//! All else stays: commands in backticks, other paths, the ids of other volumes, and phrases that tell a disk from its
+//! All else stays: commands in backticks, other paths, the ids of other volumes, lines about a deleted volume, and phrases that tell a disk from its
 //! volume, such as `its volume`, `the old volume` and `the same volume`.
 
 use std::ffi::OsString;
@@ -119,6 +119,10 @@ impl DiskWords {
     }
 
     fn reword_line(&self, line: &str) -> String {
+        // This host's settings may still name the volume from before a new key. That volume is deleted, and the disk is not.
+        if DELETED.iter().any(|words| line.contains(words)) {
+            return line.to_owned();
+        }
         let mut parts = Vec::new();
         for (index, part) in line.split('`').enumerate() {
             let is_in_backticks = index % 2 == 1;
@@ -229,6 +233,9 @@ fn id_in(path: &Path) -> Option<Uuid> {
 /// Set if the command line begins with `sealblk disk`.
 static OF_PROCESS: OnceLock<Mutex<DiskWords>> = OnceLock::new();
 
+/// The words by which a line says that a volume is gone.
+const DELETED: [&str; 2] = ["was deleted", "is deleted"];
+
 /// The words behind which "volume" becomes "disk". Behind others it may be a name, a command, or a volume beside the disk's own.
 const BEFORE_NOUN: &[&str] = &[
     "a",
@@ -286,6 +293,8 @@ mod tests {
             "run `sealblk volume delete ID --key 'a volume'`",
             "  sealblk volume rename ID vm",
             "there is no disk or volume rename",
+            "volume ID was deleted: `sealblk volume delete ID` removes the copies that are left",
+            "This volume is deleted. Its copies stay for its clones",
             "give the --volume of the Volume object",
             "restore the volume.json in /srv/data, or /srv/data/volume.json.spare",
             "/srv/data is empty: check that its drive is mounted",

@@ -34,7 +34,7 @@ fn documented_nodes_serve_disks_with_copies_by_their_names() {
     let before = host.everything();
 
     let status = host.run(&format!("set -e; {add}"));
-    assert!(status.contains("disk          vm-7\n") && status.contains("3 of 3"), "{status}");
+    assert!(status.contains("disk          vm-7 (") && status.contains("3 of 3"), "{status}");
     let written = host.run("cat /etc/sealblk/disks/vm-7.yaml");
     assert!(written.starts_with("id: ") && written.lines().skip(1).eq(settings.lines().skip(1)), "{written}");
     host.run("echo image | sealblk volume import vm-7 - --raw");

@@ -374,7 +374,7 @@ fn for_people(status: &ReplicationStatus) -> String {
         }
     }
     text += &match &status.name {
-        Some(name) => title(Some(name.as_str()), &format!("{name} ({})", status.volume)),
+        Some(name) => title(None, &format!("{name} ({})", status.volume)),
         None => title(None, &status.volume),
     };
     let served = if status.source == StatusSource::Writer { "served by  " } else { "last writer" };
@@ -432,7 +432,7 @@ fn for_people(status: &ReplicationStatus) -> String {
     text
 }
 
-/// The line that says whose status this is. For `sealblk disk` the disk's name is enough, and else it is `volume`, with the id.
+/// The line that says whose status this is. For `sealblk disk` that is `disk_name`, if there is one, and else `volume`, with the id.
 fn title(disk_name: Option<&str>, volume: &str) -> String {
     let subject = disk_name.filter(|_| wording::says_disk()).unwrap_or(volume);
     format!("{:14}{subject}\n", wording::noun())

@@ -140,7 +140,7 @@ pub enum ManagerError {
 
     /// The folder of a member's copy has no copy in it.
     #[error(
-        "node {node} should have a copy of volume {volume} in {}, and there is none: check --root, and that its disk is mounted; if the copy is lost, serve the volume on another node",
+        "node {node} should have a copy of volume {volume} in {}, and there is none: check --root, and that its drive is mounted; if the copy is lost, serve the volume on another node",
         .dir.display()
     )]
     NoCopy { volume: Uuid, node: NodeName, dir: PathBuf },

@@ -182,7 +182,7 @@ impl From<ReplaceError> for StoreError {
 fn what_to_check(dir: &Path, empty: Option<&Path>) -> String {
     match empty {
         Some(empty) => format!(
-            "{} is empty: check that its disk is mounted, or create a volume with `sealblk volume create`",
+            "{} is empty: check that its drive is mounted, or create a volume with `sealblk volume create`",
             empty.display()
         ),
         None if has_spare(dir) && !is_interrupted(dir) => format!("its volume.json is missing: {RESTORE_SPARE}"),

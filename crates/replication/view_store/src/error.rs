@@ -21,7 +21,7 @@ pub enum ViewStoreError {
     #[error("{place} exists already, so the volume was created before: use another volume, or serve this one")]
     Exists { place: String },
     /// The volume was deleted, and its view is kept so that no copy brings it back.
-    #[error("volume {volume} was deleted: `sealblk volume delete` removes the copies that are left")]
+    #[error("volume {volume} was deleted: `sealblk volume delete` with that id removes the copies that are left")]
     Deleted { volume: Uuid },
     #[error(
         "volume {volume} was deleted, and its copies stay only for its clones, which `sealblk disk snapshots` lists. To move or replace these copies, run `sealblk disk fill` for each clone. If it has none, give `sealblk volume delete` again"
@@ -48,7 +48,7 @@ pub enum ViewStoreError {
     #[error("the members of etcd cannot be changed yet: {source}")]
     MembersKept { source: Box<dyn Error + Send + Sync> },
     /// The folder for views does not exist. Nothing has changed.
-    #[error("there is no directory {} for the list of copies: check --view, and that its disk is mounted", .dir.display())]
+    #[error("there is no directory {} for the list of copies: check --view, and that its drive is mounted", .dir.display())]
     NoFolder { dir: PathBuf },
     /// The store has failed in the middle of a change, which may have happened.
     #[error("{place} may have been changed or not: {source}: check with `sealblk disk status`")]

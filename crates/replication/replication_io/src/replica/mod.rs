@@ -187,7 +187,7 @@ impl ReplicaServer {
         log::info!("copies in {}, for node {names}; listening on {address}", drives.root_dir().display());
         if !create::has_copies(drives.root_dir()) {
             log::info!(
-                "{} has no copies: if this node had some, check that its disk is mounted",
+                "{} has no copies: if this node had some, check that its drive is mounted",
                 drives.root_dir().display()
             );
         }

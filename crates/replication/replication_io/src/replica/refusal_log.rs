@@ -36,7 +36,7 @@ pub enum Denied {
     RemovedNode,
     /// There is no copy of the volume.
     #[error(
-        "there is no copy of volume {volume} on this node: unless upkeep is to make one, check that its disk is mounted; if the copy is lost, remove the node from the members and add it again"
+        "there is no copy of volume {volume} on this node: unless upkeep is to make one, check that its drive is mounted; if the copy is lost, remove the node from the members and add it again"
     )]
     NoSuchVolume {
         /// The volume.
