@@ -648,7 +648,7 @@ mod tests {
         for dir in [parent.path().to_owned(), parent.path().join("absent")] {
             let error = Store::open(&dir, LockMode::Inspect).unwrap_err();
             assert!(matches!(error, StoreError::NotAVolume { .. }), "{error}");
-            assert!(error.to_string().contains(&format!("{} is empty: check that its disk", parent.path().display())));
+            assert!(error.to_string().contains(&format!("{} is empty: check that its drive", parent.path().display())));
         }
         std::fs::write(parent.path().join("file"), "").unwrap();
         let error = Store::open(&parent.path().join("absent"), LockMode::Inspect).unwrap_err().to_string();
