@@ -234,7 +234,7 @@ fn id_in(path: &Path) -> Option<Uuid> {
 static OF_PROCESS: OnceLock<Mutex<DiskWords>> = OnceLock::new();
 
 /// The words by which a line says that a volume is gone.
-const DELETED: [&str; 2] = ["was deleted", "is deleted"];
+const DELETED: [&str; 3] = ["was deleted", "is deleted", "a deleted volume"];
 
 /// The words behind which "volume" becomes "disk". Behind others it may be a name, a command, or a volume beside the disk's own.
 const BEFORE_NOUN: &[&str] = &[
@@ -294,6 +294,7 @@ mod tests {
             "  sealblk volume rename ID vm",
             "there is no disk or volume rename",
             "volume ID was deleted: `sealblk volume delete ID` removes the copies that are left",
+            "its PVC is bound to a deleted volume",
             "This volume is deleted. Its copies stay for its clones",
             "give the --volume of the Volume object",
             "restore the volume.json in /srv/data, or /srv/data/volume.json.spare",
