@@ -68,6 +68,11 @@ impl Terminal {
         wait_until(&format!("on the terminal: {what}: {:?}", self.shown()), || is_it(&self.shown()));
     }
 
+    /// Types a line, and presses Enter.
+    pub fn type_line(&mut self, line: &str) {
+        writeln!(self.keyboard, "{line}").expect("a line");
+    }
+
     /// Presses a key together with Ctrl.
     pub fn press_ctrl(&mut self, key: char) {
         self.keyboard.write_all(&[key as u8 & 0x1f]).expect("a key");

@@ -5,15 +5,35 @@ use std::process::Output;
 use std::thread;
 use std::time::Duration;
 
+use support::PATIENCE;
 use support::guest::Guest;
 use support::model::BLOCK;
 use support::networked::{Nodes, Plan, name, succeed};
 use support::nodes::fail;
+use support::terminal::Terminal;
 
 const KEY: &[&str] = &["--key", "file:key", "--yes"];
 
 fn said(output: &Output) -> String {
     String::from_utf8([&output.stdout[..], &output.stderr].concat()).expect("text")
+}
+
+#[test]
+fn deletion_asks_again_after_another_process_has_changed_the_view() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let mut terminal = Terminal::start(&mut nodes.delete(1, &KEY[..2]));
+    terminal.await_shown("the question", |shown| shown.contains("Delete it?"));
+    let writer = nodes.serve(0, &[]);
+    nodes.await_in_sync(0);
+    writer.process.terminate();
+
+    terminal.type_line("yes");
+    terminal.await_shown("the second question", |shown| shown.matches("Delete it?").count() == 2);
+    assert!((0..3).all(|node| nodes.copy(node).exists()));
+    terminal.type_line("yes");
+    let (status, shown) = terminal.end(PATIENCE);
+    assert!(status.success(), "{shown}");
+    assert!((0..3).all(|node| !nodes.copy(node).exists()));
 }
 
 #[test]

@@ -62,7 +62,21 @@ pub fn run(args: &DeleteArgs) -> Result<(), CliError> {
 }
 
 /// Describes a volume, deletes it after the user's confirmation, and says what has become of it.
+///
+/// Begins anew if the view has changed meanwhile, as it does whenever upkeep compares the copies.
 pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<(), CliError> {
+    for _ in 1..ATTEMPTS {
+        match try_to_delete(volume, key_use, yes) {
+            Err(CliError::Manager(ManagerError::Changed { .. })) => {
+                log::info!("another process has changed the volume, so it is checked again");
+            }
+            outcome => return outcome,
+        }
+    }
+    try_to_delete(volume, key_use, yes)
+}
+
+fn try_to_delete(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<(), CliError> {
     let prepared = delete::prepare(volume, key_use)?;
     let label = prepared.label.clone();
     let mut is_held = false;
@@ -202,3 +216,6 @@ fn deleted_copies(nodes: &[NodeName]) -> String {
 fn names(nodes: &[NodeName]) -> String {
     nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
 }
+
+/// How often a deletion begins before another process counts as using the volume.
+const ATTEMPTS: usize = 3;
