@@ -40,31 +40,6 @@ fn attributes_class_adds_and_removes_copies() {
 }
 
 #[test]
-fn clone_becomes_as_safe_as_its_class_asks() {
-    let mut fixture = Fixture::start_upkept(&[]);
-    let with_one_copy = |mut request: CreateVolumeRequest| {
-        request.parameters.insert("replicas".to_owned(), "1".to_owned());
-        create(&fixture, &request).volume_id
-    };
-    let grandparent = with_one_copy(fixture.create_request(VOLUME));
-    fixture.import(&grandparent, &golden());
-    let home = (0..NODES).find(|node| fixture.object(&grandparent)["status"]["nodes"] == name(*node)).unwrap();
-    let filled = create(&fixture, &fixture.clone_request("pvc-filled", &grandparent)).volume_id;
-    assert!(fixture.object(&filled)["status"]["view"]["origin"].is_null());
-
-    let parent = with_one_copy(fixture.clone_request("pvc-parent", &grandparent));
-    let clone = with_one_copy(fixture.clone_request("pvc-clone", &parent));
-    fixture.modify(&clone, "replicas", "3").unwrap();
-    wait_until("the risk in the status", || fixture.object(&clone)["status"]["observed"]["origin"] == "1/3");
-    fixture.delete_volume(&grandparent);
-    fixture.delete_volume(&parent);
-    fixture.await_whole(&clone, 3);
-    fixture.cluster.kill_replica(home);
-    fixture.assert_content(&clone, &golden(), SIZE);
-    fixture.assert_content(&filled, &golden(), SIZE);
-}
-
-#[test]
 fn commands_change_the_volume_of_a_running_pod() {
     let mut fixture = Fixture::start();
     (0..NODES).for_each(|node| drop(fixture.start_node_as_kubelet(node)));
@@ -119,6 +94,31 @@ fn commands_change_the_volume_of_a_running_pod() {
 
 mod tier_long {
     use super::*;
+
+    #[test]
+    fn clone_becomes_as_safe_as_its_class_asks() {
+        let mut fixture = Fixture::start_upkept(&[]);
+        let with_one_copy = |mut request: CreateVolumeRequest| {
+            request.parameters.insert("replicas".to_owned(), "1".to_owned());
+            create(&fixture, &request).volume_id
+        };
+        let grandparent = with_one_copy(fixture.create_request(VOLUME));
+        fixture.import(&grandparent, &golden());
+        let home = (0..NODES).find(|node| fixture.object(&grandparent)["status"]["nodes"] == name(*node)).unwrap();
+        let filled = create(&fixture, &fixture.clone_request("pvc-filled", &grandparent)).volume_id;
+        assert!(fixture.object(&filled)["status"]["view"]["origin"].is_null());
+
+        let parent = with_one_copy(fixture.clone_request("pvc-parent", &grandparent));
+        let clone = with_one_copy(fixture.clone_request("pvc-clone", &parent));
+        fixture.modify(&clone, "replicas", "3").unwrap();
+        wait_until("the risk in the status", || fixture.object(&clone)["status"]["observed"]["origin"] == "1/3");
+        fixture.delete_volume(&grandparent);
+        fixture.delete_volume(&parent);
+        fixture.await_whole(&clone, 3);
+        fixture.cluster.kill_replica(home);
+        fixture.assert_content(&clone, &golden(), SIZE);
+        fixture.assert_content(&filled, &golden(), SIZE);
+    }
 
     #[test]
     fn status_names_a_way_out_for_writes_that_wait_for_a_deleted_node() {

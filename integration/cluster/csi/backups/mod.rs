@@ -43,59 +43,6 @@ struct Site<'a> {
 }
 
 #[test]
-fn thin_pvc_with_an_unmet_label_comes_back_while_a_node_is_cordoned() {
-    let folder = folder_with_target();
-    let fixture = Fixture::start_upkept(&[]);
-    let site = Site::start(&fixture, folder.path());
-    let Site { platform, .. } = &site;
-    let cluster = platform.cluster;
-    let vms = platform.controller.namespace("vms");
-    let size_bytes = 300 * MIB;
-    let provision = |name: &str, mut spec: Value| {
-        spec["resources"] = json!({"requests": {"storage": size_bytes.to_string()}});
-        platform.sidecars().provision(&platform.claim((&vms, name), &Value::Null, &spec)).id
-    };
-    let disk = provision("disk", json!({}));
-    fixture.import(&disk, &original());
-    cluster.kubectl(&["-n", &vms, "label", "pvc/disk", "storageos.com/replicas=3"]);
-    cluster.kubectl(&["label", "namespace", &vms, "sealblk.io/backup=true"]);
-    succeed(&mut site.backup("pvcs target --key-is-saved"));
-
-    let _drives = drives::mount_on_all(&fixture, "default/a", 256 << 20);
-    cluster.kubectl(&["cordon", "node-c"]);
-    let output = site.restore(&format!("restore-pvcs {vms}/disk target --name restored"));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("begins with 2 of 3 copies"), "{output:?}");
-    let restored = format!("{SYSTEM}/{}", text(&cluster.get(&vms, "pvc/restored")["spec"]["volumeName"]));
-    let clone = provision("clone", json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "disk"}}));
-    let second = provision("second", json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "clone"}}));
-    for id in [&restored, &second, &clone] {
-        assert_eq!(fixture.object(id)["spec"]["failureMode"], "soft");
-        fixture.assert_content(id, &original(), size_bytes as i64);
-    }
-    fixture.expand(&clone, 5 << 40).expect("a member without a copy is no obstacle");
-    cluster.kubectl(&["uncordon", "node-c"]);
-    [&restored, &clone].into_iter().for_each(|id| fixture.await_whole(id, 3));
-    assert!(fixture.object(&restored)["spec"]["copies"].is_null(), "the unmet label has come along");
-
-    cluster.kubectl(&["cordon", "node-b", "node-c"]);
-    let mut waiting = site.backup(&format!("restore-pvcs {vms}/disk target --name waiting"));
-    let log = folder.path().join("log");
-    let mut waiting = waiting.stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
-    let helper = || cluster.get(SYSTEM, "pvc")["items"][0].clone();
-    wait_until("a helper", || helper()["status"]["phase"] == "Pending");
-    let refusal = platform.sidecars().try_create(&helper()).unwrap_err();
-    let metadata = &helper()["metadata"];
-    cluster.create(&json!({
-        "apiVersion": "v1", "kind": "Event", "metadata": {"namespace": SYSTEM, "name": "refusal"},
-        "involvedObject": {"namespace": SYSTEM, "name": metadata["name"], "uid": metadata["uid"]},
-        "type": "Warning", "message": refusal.message(),
-    }));
-    wait_until("the reason", || fs::read_to_string(&log).unwrap().contains("uncordon or start a node"));
-    waiting.kill().unwrap();
-    waiting.wait().unwrap();
-}
-
-#[test]
 fn pvc_comes_back_with_the_copies_and_the_mode_that_a_command_has_set() {
     let folder = folder_with_target();
     let fixture = Fixture::start_upkept(&[]);
@@ -161,6 +108,59 @@ mod tier_upgrade {
 
 mod tier_long {
     use super::*;
+
+    #[test]
+    fn thin_pvc_with_an_unmet_label_comes_back_while_a_node_is_cordoned() {
+        let folder = folder_with_target();
+        let fixture = Fixture::start_upkept(&[]);
+        let site = Site::start(&fixture, folder.path());
+        let Site { platform, .. } = &site;
+        let cluster = platform.cluster;
+        let vms = platform.controller.namespace("vms");
+        let size_bytes = 300 * MIB;
+        let provision = |name: &str, mut spec: Value| {
+            spec["resources"] = json!({"requests": {"storage": size_bytes.to_string()}});
+            platform.sidecars().provision(&platform.claim((&vms, name), &Value::Null, &spec)).id
+        };
+        let disk = provision("disk", json!({}));
+        fixture.import(&disk, &original());
+        cluster.kubectl(&["-n", &vms, "label", "pvc/disk", "storageos.com/replicas=3"]);
+        cluster.kubectl(&["label", "namespace", &vms, "sealblk.io/backup=true"]);
+        succeed(&mut site.backup("pvcs target --key-is-saved"));
+
+        let _drives = drives::mount_on_all(&fixture, "default/a", 256 << 20);
+        cluster.kubectl(&["cordon", "node-c"]);
+        let output = site.restore(&format!("restore-pvcs {vms}/disk target --name restored"));
+        assert!(String::from_utf8_lossy(&output.stderr).contains("begins with 2 of 3 copies"), "{output:?}");
+        let restored = format!("{SYSTEM}/{}", text(&cluster.get(&vms, "pvc/restored")["spec"]["volumeName"]));
+        let clone = provision("clone", json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "disk"}}));
+        let second = provision("second", json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "clone"}}));
+        for id in [&restored, &second, &clone] {
+            assert_eq!(fixture.object(id)["spec"]["failureMode"], "soft");
+            fixture.assert_content(id, &original(), size_bytes as i64);
+        }
+        fixture.expand(&clone, 5 << 40).expect("a member without a copy is no obstacle");
+        cluster.kubectl(&["uncordon", "node-c"]);
+        [&restored, &clone].into_iter().for_each(|id| fixture.await_whole(id, 3));
+        assert!(fixture.object(&restored)["spec"]["copies"].is_null(), "the unmet label has come along");
+
+        cluster.kubectl(&["cordon", "node-b", "node-c"]);
+        let mut waiting = site.backup(&format!("restore-pvcs {vms}/disk target --name waiting"));
+        let log = folder.path().join("log");
+        let mut waiting = waiting.stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
+        let helper = || cluster.get(SYSTEM, "pvc")["items"][0].clone();
+        wait_until("a helper", || helper()["status"]["phase"] == "Pending");
+        let refusal = platform.sidecars().try_create(&helper()).unwrap_err();
+        let metadata = &helper()["metadata"];
+        cluster.create(&json!({
+            "apiVersion": "v1", "kind": "Event", "metadata": {"namespace": SYSTEM, "name": "refusal"},
+            "involvedObject": {"namespace": SYSTEM, "name": metadata["name"], "uid": metadata["uid"]},
+            "type": "Warning", "message": refusal.message(),
+        }));
+        wait_until("the reason", || fs::read_to_string(&log).unwrap().contains("uncordon or start a node"));
+        waiting.kill().unwrap();
+        waiting.wait().unwrap();
+    }
 
     #[test]
     fn pvcs_of_every_kind_come_back_in_a_new_cluster() {

@@ -65,21 +65,21 @@ fn pvcs_outlast_yesterdays_etcd_and_their_cluster() {
     ]);
 }
 
-#[test]
-fn volumes_that_were_bound_after_the_backup_of_etcd_come_back_to_their_later_pvcs() {
-    play(&[
-        SaveKey,
-        Create(0, Form::Clear, Policy::Delete),
-        SaveEtcdWithPending(2),
-        Move(0, 1),
-        Write(1),
-        RotateKey,
-        RestoreEtcd,
-    ]);
-}
-
 mod tier_long {
     use super::*;
+
+    #[test]
+    fn volumes_that_were_bound_after_the_backup_of_etcd_come_back_to_their_later_pvcs() {
+        play(&[
+            SaveKey,
+            Create(0, Form::Clear, Policy::Delete),
+            SaveEtcdWithPending(2),
+            Move(0, 1),
+            Write(1),
+            RotateKey,
+            RestoreEtcd,
+        ]);
+    }
 
     #[test]
     fn saved_file_restores_all_namespaces_whatever_became_of_their_keys() {
