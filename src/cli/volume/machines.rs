@@ -104,7 +104,7 @@ impl Use {
 
 /// The node that serves a volume now.
 fn serving_node<'a>(view: &'a View, site: &Site) -> Option<&'a NodeName> {
-    view.serving_node().filter(|_| site.is_in_use(view))
+    if site.is_in_use(view) { view.serving_node() } else { None }
 }
 
 /// How long the list waits for the other hosts.

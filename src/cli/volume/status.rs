@@ -434,7 +434,10 @@ fn for_people(status: &ReplicationStatus) -> String {
 
 /// The line that says whose status this is. For `sealblk disk` that is `disk_name`, if there is one, and else `volume`, with the id.
 fn title(disk_name: Option<&str>, volume: &str) -> String {
-    let subject = disk_name.filter(|_| wording::says_disk()).unwrap_or(volume);
+    let subject = match disk_name {
+        Some(name) if wording::says_disk() => name,
+        _ => volume,
+    };
     format!("{:14}{subject}\n", wording::noun())
 }
 
