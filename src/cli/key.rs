@@ -20,7 +20,7 @@ use super::{CliError, cluster, output, usage};
 use keys::generate::{self, KeyRequest, Namespace, PvcLabel};
 use manager::VolumeOptions;
 use manager::options::{is_in_cluster, namespace_source};
-use process::durable::{self, Access};
+use process::durable::{self, Access, FolderSync};
 
 #[derive(Subcommand)]
 pub enum KeyCommand {
@@ -137,7 +137,8 @@ fn generate(args: GenerateArgs) -> Result<(), CliError> {
     match &args.output {
         Some(path) => {
             let stored = host_disks::lock::stored_form(&this_host().root, path, manifest.as_bytes())?;
-            let written = durable::create(path, Access::PRIVATE, |file| file.write_all(&stored));
+            let written =
+                durable::create(path, Access::PRIVATE, FolderSync::IfReadable, |file| file.write_all(&stored));
             written.map_err(|source| CliError::KeyFile { path: path.clone(), source })
         }
         None => output::print(&manifest),

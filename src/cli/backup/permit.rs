@@ -9,7 +9,7 @@ use crate::cli::disk_args::{DiskArg, VolumeArgs};
 use crate::cli::{CliError, output, usage};
 use backup::BackupPermit;
 use manager::operations::backup::issue_permit;
-use process::durable::{self, Access};
+use process::durable::{self, Access, FolderSync};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -33,7 +33,8 @@ Then, on a node with a copy of the disk:
 pub fn run(args: &PermitArgs) -> Result<(), CliError> {
     let volume = args.volume.resolve_content(&args.disk.disk)?;
     let text = output::json(&issue_permit(&volume)?);
-    let written = durable::create(&args.output, Access::PRIVATE, |file| file.write_all(text.as_bytes()));
+    let written =
+        durable::create(&args.output, Access::PRIVATE, FolderSync::IfPossible, |file| file.write_all(text.as_bytes()));
     written.map_err(|source| CliError::Open { path: args.output.clone(), source })?;
     output::show(&format!("wrote a permit for the backups of {volume} to {}\n", args.output.display()))
 }

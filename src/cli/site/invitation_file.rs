@@ -8,7 +8,7 @@ use std::path::Path;
 use crate::cli::disk::host::this_host;
 use crate::cli::key::saved_file;
 use crate::cli::{CliError, output};
-use process::durable::{self, Access};
+use process::durable::{self, Access, FolderSync};
 use process::small_file::Content;
 use site_setup::SiteError;
 use site_setup::invitation::{END, Invitation};
@@ -27,7 +27,8 @@ pub fn write(invitation: &Invitation, file: Option<&Path>) -> Result<(), CliErro
         }
         return Ok(());
     };
-    let written = durable::create(path, Access::PRIVATE, |file| file.write_all(text.as_bytes()));
+    let written =
+        durable::create(path, Access::PRIVATE, FolderSync::IfPossible, |file| file.write_all(text.as_bytes()));
     written.map_err(|source| SiteError::File { path: path.to_owned(), source })?;
     output::show(&format!("{} invites {}. {secret}.\n", path.display(), invitation.node))
 }

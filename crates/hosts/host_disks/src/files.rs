@@ -16,7 +16,7 @@ use keys::generate::disk_key_manifest;
 use keys::{Cluster, KeySource};
 use manager::settings_edit::{self, Change};
 use model::DiskName;
-use process::durable::{self, Access, OWNER_ONLY, move_durably, remove_durably, shred, sync_folder_of};
+use process::durable::{self, Access, FolderSync, OWNER_ONLY, move_durably, remove_durably, shred, sync_folder_of};
 
 /// Whether a file or a living socket has this path. A path on a failing drive counts as taken.
 pub fn is_taken(path: &Path) -> bool {
@@ -42,7 +42,7 @@ pub fn are_links_of_one_file(one: &Path, other: &Path) -> bool {
 /// Writes a file that does not exist yet. After an error there is no new file.
 pub fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     crash::point();
-    durable::create(path, Access::AtMost(mode), |file| {
+    durable::create(path, Access::AtMost(mode), FolderSync::Required, |file| {
         crash::point();
         file.write_all(content)
     })

@@ -23,13 +23,41 @@ pub use draft::{Draft, ReplaceError, replace, replace_unsynced, replace_with};
 /// Creates a file that does not exist yet, with the content that `fill` writes. After an error there is no new file.
 ///
 /// A crash may leave a part of the content.
-pub fn create(path: &Path, access: Access, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+pub fn create(
+    path: &Path,
+    access: Access,
+    folder_sync: FolderSync,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
     let file = access.options().create_new(true).open(path)?;
-    let written = fill_and_sync(file, access, fill).and_then(|()| sync_folder_if_possible(path));
+    let written = fill_and_sync(file, access, fill).and_then(|()| folder_sync.judge(sync_folder_of(path)));
     if written.is_err() {
         let _ = fs::remove_file(path);
     }
     written
+}
+
+/// When [`create`] has to sync the folder of the new file.
+#[derive(Clone, Copy, Debug)]
+pub enum FolderSync {
+    /// Always.
+    Required,
+    /// Unless the user may write to the folder, but not read it.
+    IfReadable,
+    /// As `IfReadable`, and only if the file system can sync a folder. This is for a file that can be made again.
+    IfPossible,
+}
+
+impl FolderSync {
+    /// Drops the error of a sync that is not needed.
+    fn judge(self, synced: io::Result<()>) -> io::Result<()> {
+        let Err(error) = synced else { return Ok(()) };
+        match (self, error.raw_os_error()) {
+            (FolderSync::IfReadable | FolderSync::IfPossible, Some(libc::EACCES)) => Ok(()),
+            (FolderSync::IfPossible, Some(libc::EINVAL | libc::EOPNOTSUPP)) => Ok(()),
+            _ => Err(error),
+        }
+    }
 }
 
 /// Creates a file that does not exist yet, for a later [`move_durably`]. The content is durable, and the name is not.
@@ -104,15 +132,6 @@ fn fill_and_sync(mut file: File, access: Access, fill: impl FnOnce(&mut File) ->
     file.sync_all()
 }
 
-/// As [`sync_folder_of`], for a path that a user has chosen. A folder may be writable and not readable, and not every file
-/// system can sync one.
-fn sync_folder_if_possible(path: &Path) -> io::Result<()> {
-    match sync_folder_of(path) {
-        Err(error) if matches!(error.raw_os_error(), Some(libc::EACCES | libc::EINVAL | libc::EOPNOTSUPP)) => Ok(()),
-        synced => synced,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -121,15 +140,25 @@ mod tests {
     fn create_keeps_an_existing_file_and_leaves_none_after_a_failure() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
-        let error = create(&path, Access::PRIVATE, |_| Err(ErrorKind::StorageFull.into())).unwrap_err();
+        let error =
+            create(&path, Access::PRIVATE, FolderSync::Required, |_| Err(ErrorKind::StorageFull.into())).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::StorageFull);
         assert!(!path.exists());
 
-        create(&path, Access::PRIVATE, |file| file.write_all(b"first")).unwrap();
-        let error = create(&path, Access::PRIVATE, |file| file.write_all(b"second")).unwrap_err();
+        create(&path, Access::PRIVATE, FolderSync::Required, |file| file.write_all(b"first")).unwrap();
+        let error = create(&path, Access::PRIVATE, FolderSync::Required, |file| file.write_all(b"second")).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::AlreadyExists);
         assert_eq!(fs::read(&path).unwrap(), b"first");
         assert_eq!(path.metadata().unwrap().mode() & 0o777, OWNER_ONLY);
+    }
+
+    #[test]
+    fn failed_sync_of_a_folder_is_ignored_only_where_the_caller_allows_it() {
+        let errors = [libc::EACCES, libc::EINVAL, libc::EOPNOTSUPP, libc::EIO];
+        let ignored = |sync: FolderSync| errors.map(|code| sync.judge(Err(io::Error::from_raw_os_error(code))).is_ok());
+        assert_eq!(ignored(FolderSync::Required), [false, false, false, false]);
+        assert_eq!(ignored(FolderSync::IfReadable), [true, false, false, false]);
+        assert_eq!(ignored(FolderSync::IfPossible), [true, true, true, false]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::error::not_changed;
 use crate::{DiskError, Root};
 use manager::Handle;
 use manager::operations::backup::VmDefinition;
-use process::durable::{self, Access, sync_folder_of};
+use process::durable::{self, Access, FolderSync, sync_folder_of};
 
 /// The definition of the VM that has a disk: of the one that runs, or else of the one that was defined first.
 pub fn of_volume(root: &Root, volume: &Handle) -> Option<VmDefinition> {
@@ -28,7 +28,7 @@ pub fn give_back(root: &Root, vm: &VmDefinition) -> Result<PathBuf, DiskError> {
     let mut file = dir.join(format!("{name}.xml"));
     for number in 2.. {
         // The definition may have passwords.
-        match durable::create(&file, Access::PRIVATE, |new| new.write_all(vm.xml.as_bytes())) {
+        match durable::create(&file, Access::PRIVATE, FolderSync::IfPossible, |new| new.write_all(vm.xml.as_bytes())) {
             Ok(()) => break,
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(not_changed(&file)(error)),
             Err(_) if fs::read_to_string(&file).is_ok_and(|text| text == vm.xml) => break,
