@@ -82,9 +82,11 @@ fn frozen_guest_waits_for_only_one_order_that_cannot_reach_its_host() {
     fs::create_dir(site.path("backups")).unwrap();
 
     let mut create = site.command_as_installed(HOME, "backup create first second backups --freeze true");
-    let said = fail(create.args(["--thaw", "echo THAWED >&2"]).env("RUST_LOG", "warn,manager::orders=debug"));
+    let log = "warn,manager::orders=debug,host_disks::freeze=debug";
+    let said = fail(create.args(["--thaw", "true"]).env("RUST_LOG", log));
 
-    let (frozen, thawed) = said.split_once("THAWED").unwrap();
+    // Only the log keeps the order of events: the output of a command may overtake it.
+    let (frozen, thawed) = said.split_once("thawing the guest").unwrap();
     assert_eq!(frozen.matches("cannot be borrowed").count(), 1, "{said}");
     assert!(!frozen.contains("a later backup deletes it"), "{said}");
     assert!(thawed.contains("takes no orders from other hosts"), "{said}");

@@ -44,6 +44,7 @@ impl Frozen {
 
     /// Runs the command that thaws the guest, and waits for its end.
     pub fn thaw(mut self) -> Result<(), FreezeError> {
+        log::debug!("thawing the guest");
         // Waiting closes the shell's standard input.
         if self.shell.wait()?.success() { Ok(()) } else { Err(FreezeError::Thaw) }
     }
