@@ -147,13 +147,14 @@ impl GuestIo {
 
 impl Writer {
     /// Submits a request from one of the guest's queues. [`Action::Complete`] will name `token`.
-    pub fn submit(&mut self, now: Time, channel: ChannelId, token: u64, operation: GuestOperation) {
+    pub fn submit(&mut self, now: Time, channel: ChannelId, token: u64, mut operation: GuestOperation) {
         if !self.enter(now) {
             return;
         }
         if channel != ChannelId::CONTROL {
             self.intents.guest_runs();
             self.guest_seen = Some(now);
+            operation = self.anticipate_flush(operation);
         }
         let key = self.guest.requests.insert(GuestRequest {
             channel,
@@ -232,6 +233,11 @@ impl Writer {
                 return true;
             }
             return false;
+        }
+        if operation == GuestOperation::Flush && !is_own && self.may_spare_flush() {
+            self.guest.requests[key].mark = Some(self.unflushed.mark());
+            self.end(key);
+            return true;
         }
         if !self.ask_to_begin(operation) {
             return false;
@@ -552,7 +558,7 @@ impl Writer {
 
     /// Whether a copy in sync is in an incarnation that the view does not name yet. If a write were acknowledged now,
     /// the next writer would not know that this copy has it.
-    fn has_unrecorded(&self) -> bool {
+    pub(super) fn has_unrecorded(&self) -> bool {
         self.in_sync().without(self.lost()).iter().any(|member| !self.is_recorded(member))
     }
 

@@ -3,8 +3,8 @@
 //! It is a state machine: events go in, [`Action`]s come out. The caller has the sockets, disks, clocks, threads and
 //! bytes.
 //!
-//! 1. A write is acknowledged when every copy has it that the view calls in sync, and a flush when all of them have
-//!    flushed.
+//! 1. A write is acknowledged when every copy has it that the view calls in sync, and a flush when all
+//!    acknowledged writes are durable on each of these copies.
 //! 2. A copy that lacks a write leaves the view, by compare-and-swap, before that write is acknowledged. A writer that
 //!    finds another writer's view in the store stops.
 //! 3. Overlapping writes are never in flight together, so that all copies apply them in the same order. Copying a range
@@ -28,6 +28,7 @@
 //! | `unreached` | copies in sync that have not answered the claim, and stay in the view |
 //! | `commands` | requests to members, until they are answered |
 //! | `guest_io` | reads, writes and flushes of the guest |
+//! | `commits` | sparing the flush that follows each write of a database |
 //! | `read_routing` | which copy a read goes to |
 //! | `room` | writes that find no room on a copy |
 //! | `view_change` | changes of the view, and their announcement |
@@ -58,6 +59,7 @@ mod action;
 mod checkpoint_pace;
 mod claim;
 mod commands;
+mod commits;
 mod continuation;
 mod damage;
 mod dispute;
@@ -104,6 +106,7 @@ pub use claim::LocalCache;
 use claim::Phase;
 pub use claim::Swapped;
 use commands::{Command, Commands, Purpose};
+use commits::Commits;
 use continuation::Continuation;
 use damage::Damage;
 pub use damage::{Comparison, Healed, UpkeepRecords};
@@ -227,6 +230,7 @@ pub struct Writer {
     /// Ranges that are being written or copied.
     ranges: Ranges,
     guest: GuestIo,
+    commits: Commits,
     /// When the guest has last made a request.
     guest_seen: Option<Time>,
     read_routing: ReadRouting,
@@ -291,6 +295,7 @@ impl Writer {
             commands: Commands::default(),
             ranges: Ranges::default(),
             guest: GuestIo::default(),
+            commits: Commits::default(),
             guest_seen: None,
             read_routing: ReadRouting::default(),
             room: Room::default(),

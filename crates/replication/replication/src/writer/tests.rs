@@ -2,6 +2,7 @@
 //! back.
 
 mod checkpoint_pace;
+mod commits;
 mod continuation;
 mod damage;
 mod dispute;

@@ -29,10 +29,22 @@ pub struct UnflushedLog {
     acknowledged: u64,
     /// The last acknowledged write that was not kept, until a flush covers it.
     exposed: Option<u64>,
+    durability: Durability,
     /// The number of the next entry at the time when a write failed last. Entries below it may be of failed writes.
     failed_before: u64,
     /// True while a copy is about to restart on purpose, which may be the one in this process.
     pub(super) is_restart_expected: bool,
+}
+
+/// Whether a flush would have anything to make durable.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Durability {
+    /// No flush has ended yet, so the copies may have unflushed writes of an earlier writer.
+    #[default]
+    Unknown,
+    /// The acknowledged write with this number is the last one that may not be durable.
+    LackingUpTo(u64),
+    Complete,
 }
 
 #[derive(Debug)]
@@ -74,6 +86,11 @@ impl UnflushedLog {
         self.exposed.is_none()
     }
 
+    /// Whether every acknowledged write is durable on the copies in sync.
+    pub fn is_all_durable(&self) -> bool {
+        self.durability == Durability::Complete
+    }
+
     /// Notes that some write is neither kept nor covered by a flush.
     pub fn expose(&mut self) {
         self.exposed = Some(self.acknowledged);
@@ -82,6 +99,7 @@ impl UnflushedLog {
     /// Notes that the write that was kept last has failed, so that the copies may have only a part of it.
     pub fn note_failed_write(&mut self) {
         self.failed_before = self.next_number;
+        self.durability = Durability::LackingUpTo(self.acknowledged);
     }
 
     /// Includes the torn writes in replays from now on: the guest may read their ranges, and what it finds there has to
@@ -168,6 +186,9 @@ impl Writer {
             return;
         }
         self.unflushed.acknowledged += 1;
+        if !operation.request().is_durable() {
+            self.unflushed.durability = Durability::LackingUpTo(self.unflushed.acknowledged);
+        }
         if !self.keeps_unflushed() {
             self.unflushed.expose();
             return;
@@ -185,6 +206,10 @@ impl Writer {
     pub(super) fn release_unflushed(&mut self, mark: Mark) {
         let log = &mut self.unflushed;
         log.exposed = log.exposed.filter(|&exposed| exposed > mark.acknowledged);
+        let is_overtaken = matches!(log.durability, Durability::LackingUpTo(write) if write > mark.acknowledged);
+        if !is_overtaken {
+            log.durability = Durability::Complete;
+        }
         let kept = log.entries.len();
         while let Some(entry) = log.entries.front()
             && entry.number < mark.entry

@@ -22,6 +22,10 @@ pub struct Guest {
     repeats: bool,
     /// True if nearly all requests go to the first sectors, so that the holes behind them fill slowly.
     is_thin: bool,
+    /// True if the guest mostly flushes after each write, as a database does for its log.
+    commits: bool,
+    /// True between the write and the flush of a commit.
+    is_committing: bool,
 }
 
 #[derive(Debug)]
@@ -53,6 +57,8 @@ impl Guest {
             mood_until: 0,
             repeats: false,
             is_thin,
+            commits: seed.is_multiple_of(5),
+            is_committing: false,
         }
     }
 
@@ -91,13 +97,22 @@ impl Guest {
         let count = self.random.between(1, 6) as usize;
         let sectors = if self.is_thin && self.random.chance(97) { sectors / 3 } else { sectors };
         let start = self.random.below((sectors - count + 1) as u64) as usize;
-        let kind = if self.only_reads { READ } else { self.random.below(100) };
+        let kind = if self.only_reads { READ } else { self.next_kind() };
         Some(match kind {
             0..45 => self.write(start, count, channels, next, now),
             45..80 => self.read(start, count, channels, now),
             80..88 => self.zero(start, count, channels, next, now),
             _ => self.flush(channels, now),
         })
+    }
+
+    /// Chooses the kind of a request, as a number below 100.
+    fn next_kind(&mut self) -> u64 {
+        if !self.commits || self.random.chance(10) {
+            return self.random.below(100);
+        }
+        self.is_committing = !self.is_committing;
+        if self.is_committing { WRITE } else { FLUSH }
     }
 
     pub fn read(&mut self, start: usize, count: usize, channels: u16, now: u64) -> (ChannelId, u64, GuestOperation) {
@@ -234,5 +249,7 @@ fn fresh(start: usize, count: usize, next: &mut Value) -> impl Iterator<Item = (
 
 const BUSY_REQUESTS: u64 = 1_000;
 
-/// The random number of a read, in [`Guest::act`].
+/// The random numbers of three kinds of request, in [`Guest::act`].
+const WRITE: u64 = 0;
 const READ: u64 = 45;
+const FLUSH: u64 = 99;

@@ -492,7 +492,10 @@ impl Fleet {
         let left = self.machines[&number].left;
         let have_others_written =
             self.world.lineage.as_ref().is_some_and(|lineage| lineage.have_others_written(number, left.next_value));
-        if have_others_written {
+        // The stamps of a fill count for the guest that runs meanwhile. That guest keeps the disk.
+        let has_gone_on = |machine: &Machine| machine.last.is_some() && machine.state == State::Starting;
+        let has_other_filled = self.world.scenario.fills.is_some() && self.machines.values().any(has_gone_on);
+        if have_others_written || has_other_filled {
             return Ok(());
         }
         Err(format!("machine {number} is refused, and nothing has changed: {}", self.describe()))

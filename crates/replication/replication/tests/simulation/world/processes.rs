@@ -521,6 +521,10 @@ impl World {
             return;
         }
         if number != self.guest_process && request.began >= self.guest_began && request.read.is_none() {
+            // A flush that asks no copy vouches only for writes from before the replacement.
+            if request.flush && request.began == now {
+                return;
+            }
             return self.fail(format!("process {number} has been replaced and changes something: {request:?}"));
         }
         if let (Some(lineage), Some(machine)) = (&self.lineage, process.machine)
