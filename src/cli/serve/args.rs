@@ -372,6 +372,6 @@ const FILL_AFTER: Duration = Duration::from_secs(60);
 const RESYNC_RATE_MAX: u64 = 1 << 30;
 const RESYNC_RATE_MIN: u64 = 16 << 20;
 /// The default time to poll: about what two wake-ups take. Polling more than doubles the speed where a request takes
-/// less than that, and does not happen where a request takes more.
+/// less than that. A disk that takes more is not polled for.
 const POLL_US: u64 = 500;
 const POLL_US_MAX: u64 = 1000;

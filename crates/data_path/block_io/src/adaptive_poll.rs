@@ -5,8 +5,8 @@
 //!
 //! The thread waits for two things in turn: for the **disk**, or other copies, while something is in flight, and for
 //! the **driver**, which follows a completion with its next request. Recent waits of each kind predict the next. The
-//! thread polls only while both are short: with a slow disk, or a driver that has little to do, it sleeps at once. One
-//! poll never takes longer than the limit.
+//! thread polls for a driver that answers quickly, and then also for a quick disk. Beside a driver that has little to do,
+//! it sleeps at once. One poll never takes longer than the limit.
 //!
 //! The thread polls only on a core that no other thread wants. It offers its core to others at each look, and does not
 //! poll for a while when one of them has taken the offer.
@@ -76,11 +76,12 @@ impl AdaptivePoll {
             self.disk.begin(now);
         }
         let Some(driver) = self.driver.expected else { return false };
-        let round = driver * DRIVER_WEIGHT + self.disk.expected.unwrap_or_default();
-        if round > self.limit || self.core.is_wanted(now) {
+        if driver * DRIVER_WEIGHT > self.limit || self.core.is_wanted(now) {
             return false;
         }
-        let is_near = self.driver.is_near(now, self.limit) || in_flight && self.disk.is_near(now, self.limit);
+        let is_disk_quick = self.disk.expected.unwrap_or_default() <= self.limit;
+        let is_disk_near = in_flight && is_disk_quick && self.disk.is_near(now, self.limit);
+        let is_near = is_disk_near || self.driver.is_near(now, self.limit);
         if is_near {
             thread::yield_now();
             self.core.returned(now, Instant::now());
@@ -211,13 +212,21 @@ mod tests {
     }
 
     #[test]
-    fn slow_driver_or_disk_is_not_polled_for() {
-        for (driver, disk) in [(LIMIT * 2, Duration::ZERO), (Duration::ZERO, LIMIT * 2), (LIMIT / 2, LIMIT / 3)] {
+    fn nothing_is_polled_for_beside_a_slow_driver() {
+        for (driver, disk) in [(LIMIT * 2, Duration::ZERO), (LIMIT / 2, LIMIT / 3)] {
             let mut poll = after_rounds(LIMIT, driver, disk);
             poll.completed(Instant::now());
             assert!(!poll.should_poll(false), "{driver:?} {disk:?}");
             assert!(!poll.should_poll(true), "{driver:?} {disk:?}");
         }
+    }
+
+    #[test]
+    fn only_the_driver_is_polled_for_beside_a_slow_disk() {
+        let mut poll = after_rounds(LIMIT, LIMIT / 8, LIMIT * 2);
+        assert!(!poll.should_poll(true), "the disk is slow");
+        poll.completed(Instant::now());
+        assert!(poll.should_poll(false), "the driver has a completion to answer");
     }
 
     #[test]
