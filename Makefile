@@ -38,6 +38,7 @@ SAMPLE ?= 1
 # Of `make soak`.
 SECONDS ?= 14400
 SHRINK_SECONDS ?= 1800
+SITES ?= $(shell nproc)
 SEED ?= $(shell date +%s)
 
 # Runs the tiers of tests that follow, and prints their times.
@@ -166,12 +167,14 @@ simulate-backups: packages
 	SEEDS=$(BACKUP_SEEDS) FIRST_SEED=$(FIRST_SEED) cargo test --profile simulation -p sealblk-backup --lib -- tests::hostile tests::hosts
 	TIB=10 cargo test --profile simulation -p sealblk-backup --lib -- --nocapture tests::scale
 
-# The whole product under random faults, for SECONDS from SEED on. STORY=FILE replays the steps of a failure.
+# The whole product under random faults, on SITES sites at a time from SEED on, for SECONDS or until FAULTS have struck.
+# STORY=FILE replays the steps of a failure.
 soak: root-on-debian require-history
 	.ci/prepare system
 	cargo build --workspace --bins --test soak
 	.ci/build-release $(LAST_RELEASE)
-	SOAK_SECONDS=$(SECONDS) SOAK_SHRINK_SECONDS=$(SHRINK_SECONDS) SEED=$(SEED) STORY=$(abspath $(STORY)) \
+	SOAK_SECONDS=$(SECONDS) SOAK_SHRINK_SECONDS=$(SHRINK_SECONDS) SOAK_SITES=$(SITES) SOAK_FAULTS=$(FAULTS) \
+		SEED=$(SEED) STORY=$(abspath $(STORY)) \
 		SEALBLK_PROGRAM=$(or $(SEALBLK_PROGRAM),$(CARGO_TARGET_DIR)/debug/sealblk) \
 		cargo test --workspace --test soak -- --nocapture any_seed_holds
 

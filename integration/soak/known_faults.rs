@@ -1,6 +1,6 @@
-//! The faults of sealblk that are known and not mended yet. Random stories go round them, and written stories do not.
+//! The known faults that random stories go round. Written stories do not.
 //!
-//! To mend one, delete its entry, and see the test fail first.
+//! All are faults of the last release, and count only on a site that has that release. For other sites the list is empty.
 
 use crate::model::{Disk, Model, Vm};
 use crate::step::{
@@ -38,8 +38,10 @@ const KNOWN_FAULTS: &[KnownFault] = &[
         },
     },
     KnownFault {
-        name: "a member of etcd with damaged data stays, or replaces a sound one",
-        is_met: |_, step| matches!(step, Step::Fault(Fault::FlipBit { among: Files::Store, .. })),
+        name: "the last release keeps a member of etcd with damaged data, or lets it replace a sound one",
+        is_met: |model, step| {
+            !model.old_hosts.is_empty() && matches!(step, Step::Fault(Fault::FlipBit { among: Files::Store, .. }))
+        },
     },
     KnownFault {
         name: "the last release refuses a guest although no other guest has written",

@@ -7,6 +7,7 @@
 //! | `author`, `known_faults` | the random story of a seed, and what it avoids |
 //! | `run`, `guest` | the steps as they are taken and judged, on any `site::Site` |
 //! | `hosts` | the site of booted hosts: its commands, drives and faults |
+//! | `campaign` | several sites at once, seed after seed |
 //! | `trial`, `shrink`, `outcome` | the report, with a shortened story after a failure |
 //! | `stories` | written stories, each of which has shown a fault |
 //!
@@ -15,6 +16,7 @@
 //! A seed repeats the steps, but not their timing against the guests' requests. Needs root.
 
 mod author;
+mod campaign;
 mod guest;
 mod hosts;
 mod known_faults;
@@ -31,6 +33,7 @@ mod trial;
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
+use campaign::Campaign;
 use outcome::Counts;
 use story::{Setup, Story};
 use trial::{assert_holds, number};
@@ -55,22 +58,21 @@ mod tier_long {
         assert_holds_briefly(Setup { has_linux_guest: true, ..author::setup(14) });
     }
 
-    /// `make soak`: one site after the other for `SOAK_SECONDS`, from `SEED` on. With `STORY`, that file is played
-    /// instead.
+    /// `make soak`: `SOAK_SITES` sites at a time from `SEED` on, for `SOAK_SECONDS` or until `SOAK_FAULTS` have struck.
+    /// With `STORY`, that file is played instead.
     #[test]
     fn any_seed_holds_also_beside_the_last_release() {
-        let mut counts = Counts::default();
         if let Some(file) = env::var_os("STORY").filter(|file| !file.is_empty()) {
             let story = Story::parse(&fs::read_to_string(file).expect("the file that STORY names"));
-            return assert_holds(&story, Duration::MAX, &mut counts);
+            return assert_holds(&story, Duration::MAX, &mut Counts::default());
         }
-        let end = Instant::now() + number("SOAK_SECONDS").map_or(BRIEF_TIME, Duration::from_secs);
-        let mut seed = number("SEED").unwrap_or(4);
-        while let Some(left) = end.checked_duration_since(Instant::now()) {
-            assert_holds(&author::story(author::setup(seed), ROUNDS), left, &mut counts);
-            seed += 1;
-        }
-        assert_person_is_seldom_needed(&counts);
+        let campaign = Campaign {
+            first_seed: number("SEED").unwrap_or(4),
+            sites: number("SOAK_SITES").unwrap_or(1),
+            end: Instant::now() + number("SOAK_SECONDS").map_or(BRIEF_TIME, Duration::from_secs),
+            faults_max: number("SOAK_FAULTS").unwrap_or(u64::MAX),
+        };
+        assert_person_is_seldom_needed(&campaign.assert_holds());
     }
 }
 
@@ -86,8 +88,6 @@ fn assert_person_is_seldom_needed(counts: &Counts) {
     assert!(counts.pasted_remedies.len() <= remedies_max, "a person was needed too often:\n{counts}");
 }
 
-/// The rounds of one site.
-const ROUNDS: usize = 25;
 /// The rounds of a fixed seed. A slow machine plays fewer, and a fast one meets no step that others have never taken.
 const BRIEF_ROUNDS: usize = 4;
 const BRIEF_TIME: Duration = Duration::from_secs(60);

@@ -55,6 +55,18 @@ impl Counts {
     pub fn all_faults(&self) -> usize {
         self.faults.values().sum()
     }
+
+    pub fn add(&mut self, other: Counts) {
+        self.steps += other.steps;
+        for (kind, count) in other.faults {
+            *self.faults.entry(kind).or_default() += count;
+        }
+        self.faults_inside_steps += other.faults_inside_steps;
+        self.faults_beside_others += other.faults_beside_others;
+        self.allowed_errors += other.allowed_errors;
+        self.seen_faults += other.seen_faults;
+        self.pasted_remedies.extend(other.pasted_remedies);
+    }
 }
 
 impl fmt::Display for Counts {

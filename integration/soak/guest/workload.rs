@@ -37,7 +37,11 @@ impl Workload {
             } else if self.is_resting || self.hypervisor.is_paused() || Instant::now() < next_burst {
                 self.hypervisor.idle()?;
             } else {
-                self.burst()?;
+                if self.random.usize(..8) == 0 {
+                    self.commit_often()?
+                } else {
+                    self.burst()?
+                }
                 next_burst = Instant::now() + Duration::from_millis(self.random.choice(PAUSES_MS).expect("a pause"));
             }
         }
@@ -90,6 +94,17 @@ impl Workload {
         Ok(())
     }
 
+    /// Flushes after each of several writes, as a database does for its log.
+    fn commit_often(&mut self) -> Result<(), Halt> {
+        for _ in 0..self.random.usize(6..=16) {
+            let write = Write { sectors: self.range(), version: Version::unique() };
+            let writes = self.submit(vec![write]);
+            self.complete_writes(&writes)?;
+            self.flush()?;
+        }
+        Ok(())
+    }
+
     /// Sends several writes at once. Some overlap, and must reach all copies in one order.
     fn submit_writes(&mut self) -> Vec<Write> {
         let mut writes = Vec::new();
@@ -97,6 +112,10 @@ impl Workload {
             let version = if self.random.usize(..6) == 0 { Version::ZEROS } else { Version::unique() };
             writes.push(Write { sectors: self.range(), version });
         }
+        self.submit(writes)
+    }
+
+    fn submit(&mut self, writes: Vec<Write>) -> Vec<Write> {
         self.ledger().begin(&writes);
         for write in &writes {
             let Range { start, end } = write.sectors;

@@ -215,7 +215,7 @@ impl<'a> Run<'a> {
     }
 
     fn tell(&self, text: &str) {
-        println!("{:7.1} {text}", self.began.elapsed().as_secs_f64());
+        println!("{} {:7.1} {text}", self.story.setup.seed, self.began.elapsed().as_secs_f64());
     }
 }
 
