@@ -16,7 +16,7 @@ use super::{
     Action, BelowMin, ChannelId, GuestOperation, JoinState, Loss, MemberSet, Payload, Purpose, Stage, Time, Writer,
     is_no_room,
 };
-use crate::message::{Reply, Request, UNPROVEN};
+use crate::message::{Reply, UNPROVEN};
 use model::MemberIndex;
 
 /// The guest's requests.
@@ -126,6 +126,20 @@ impl GuestIo {
         self.requests[key].operation
     }
 
+    /// Whether every other request is a read or a flush.
+    pub fn is_only_write(&self, key: usize) -> bool {
+        self.requests.iter().all(|(other, request)| other == key || !request.is_write())
+    }
+
+    /// Sets whether a write is durable when it is sent next.
+    pub fn set_durable(&mut self, key: usize, is_durable: bool) {
+        let request = &mut self.requests[key];
+        if let GuestOperation::Write { durable, .. } = &mut request.operation {
+            *durable = is_durable;
+            request.flush_count = 0;
+        }
+    }
+
     pub fn flush_count(&self, key: usize) -> u64 {
         self.requests[key].flush_count
     }
@@ -147,14 +161,13 @@ impl GuestIo {
 
 impl Writer {
     /// Submits a request from one of the guest's queues. [`Action::Complete`] will name `token`.
-    pub fn submit(&mut self, now: Time, channel: ChannelId, token: u64, mut operation: GuestOperation) {
+    pub fn submit(&mut self, now: Time, channel: ChannelId, token: u64, operation: GuestOperation) {
         if !self.enter(now) {
             return;
         }
         if channel != ChannelId::CONTROL {
             self.intents.guest_runs();
             self.guest_seen = Some(now);
-            operation = self.anticipate_flush(operation);
         }
         let key = self.guest.requests.insert(GuestRequest {
             channel,
@@ -172,6 +185,9 @@ impl Writer {
             mark: None,
             flush_count: 0,
         });
+        if channel != ChannelId::CONTROL {
+            self.anticipate_flush(key);
+        }
         if self.guest.would_overtake(key, self.guest.waiting.len()) || !self.try_start(key) {
             self.guest.waiting.push_back(key);
             if !self.ask_to_begin(operation) {
@@ -239,7 +255,7 @@ impl Writer {
             self.end(key);
             return true;
         }
-        if !self.ask_to_begin(operation) {
+        if !self.ask_to_begin(operation) || operation != GuestOperation::Flush && self.commits.holds_up(key) {
             return false;
         }
         if self.intents.is_clearing(self.regions, offset, len) || self.guest.is_read_again(offset, len) {
@@ -360,6 +376,7 @@ impl Writer {
     pub(super) fn guest_replied(&mut self, key: usize, member: MemberIndex, reply: Reply) {
         let others = self.remaining().without(MemberSet::only(member));
         let is_in_sync = self.in_sync().contains(member);
+        let is_anticipated = self.commits.is_anticipated(key);
         let request = &mut self.guest.requests[key];
         let Progress::Sent(pending) = &mut request.state else { return };
         pending.remove(member);
@@ -380,14 +397,11 @@ impl Writer {
                 self.note_no_room(key, member, errno);
             }
             Reply::Failed(_)
-                if request.operation == GuestOperation::Flush && others.is_empty() && self.keeps_unflushed() =>
+                if (request.operation == GuestOperation::Flush || is_anticipated)
+                    && others.is_empty()
+                    && self.keeps_unflushed() =>
             {
-                // The last copy can be opened again, and get a replay of what it may have lost.
-                let channel = self.guest.requests[key].channel;
-                self.wait_for(key, member);
-                self.interrupt(member);
-                self.issue(member, channel, Purpose::Guest(key), Request::Flush, Payload::None);
-                return;
+                return self.repeat_after_failed_sync(key, member);
             }
             Reply::Failed(errno) if others.is_empty() && is_in_sync => {
                 // The last copy cannot be given up, so the guest gets the error.
@@ -400,6 +414,17 @@ impl Writer {
             }
         }
         self.end_if_answered(key);
+    }
+
+    /// Lets the last copy open again, and get a replay of what it may have lost. Then the flush or the anticipated write follows.
+    fn repeat_after_failed_sync(&mut self, key: usize, member: MemberIndex) {
+        self.give_up_anticipation(key);
+        let GuestRequest { channel, token, operation, .. } = self.guest.requests[key];
+        let payload =
+            if operation == GuestOperation::Flush { Payload::None } else { Payload::Guest { channel, token } };
+        self.wait_for(key, member);
+        self.interrupt(member);
+        self.issue(member, channel, Purpose::Guest(key), operation.request(), payload);
     }
 
     /// Puts an answered read back into the queue if a write has crossed it, and returns true then. The copy may have
@@ -457,6 +482,7 @@ impl Writer {
     /// the same bytes.
     pub(super) fn send_again_later(&mut self, key: usize) {
         self.release_range(key);
+        self.give_up_anticipation(key);
         self.guest.put_back(key);
     }
 
@@ -599,6 +625,7 @@ impl Writer {
         let request = self.guest.requests.remove(key);
         self.guest.repeated_reads.retain(|&read| read != key);
         self.room.request_ended(key);
+        self.commits.forget(key);
         let result = match request.error {
             Some(errno) => Err(errno),
             None => Ok(()),

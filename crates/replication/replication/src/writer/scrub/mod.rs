@@ -176,6 +176,10 @@ impl Scrub {
         }
     }
 
+    pub fn has_pass(&self) -> bool {
+        self.pass.is_some()
+    }
+
     /// Resets the count of compared bytes for a member whose place another node takes.
     pub fn forget_compared(&mut self, member: MemberIndex) {
         if let Some(pass) = &mut self.pass {

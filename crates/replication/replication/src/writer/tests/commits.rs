@@ -103,3 +103,55 @@ fn flush_reaches_the_copies_once_the_lease_is_over() {
     bench.now += u64::from(LEASE_MS) * 1000;
     assert!(bench.flush_reaches_copies());
 }
+
+#[test]
+fn no_write_is_in_flight_beside_an_anticipated_one() {
+    let mut bench = Bench::with_database(&[1, 1]);
+    bench.seen.clear();
+    bench.held = |request| matches!(request, Request::Write { .. });
+    bench.write(1, 0);
+    bench.write(3, 1);
+    assert!(bench.sent(1) && !bench.sent(3));
+    bench.answer();
+    assert_eq!([bench.ended(1), bench.ended(3)], [Some(Ok(())); 2]);
+}
+
+#[test]
+fn write_beside_another_one_is_not_anticipated() {
+    let mut bench = Bench::serving(&[1, 1], false);
+    for _ in 0..3 {
+        bench.commit();
+    }
+    bench.held = |request| matches!(request, Request::Write { offset: REGION_BYTES, .. });
+    bench.write(3, 1);
+    bench.submit(4, GuestOperation::Flush);
+    assert_eq!(bench.commit(), Asked::WriteAndFlush);
+}
+
+#[test]
+fn guest_goes_on_when_all_copies_fail_the_sync_of_an_anticipated_write() {
+    let mut bench = Bench::with_database(&[1, 1]);
+    bench.seen.clear();
+    bench.failing = |request| matches!(request, Request::Write { durable: true, .. });
+    bench.write(1, 0);
+    bench.restart(0, 2);
+    bench.restart(1, 2);
+    bench.pass(2 * TIMEOUT_US);
+    assert_eq!(bench.ended(1), Some(Ok(())));
+    assert!(bench.has_sent(|request| matches!(request, Request::Write { durable: false, sparse: false, .. })));
+}
+
+#[test]
+fn nothing_is_anticipated_during_a_resync() {
+    let mut bench = Bench::with_database(&[1, 1, 1]);
+    bench.deaf = vec![2];
+    bench.restart(2, 2);
+    bench.write(1, 1);
+    bench.pass(TIMEOUT_US + SETTLE_US * 2);
+    bench.held = |request| matches!(request, Request::Write { sparse: true, .. });
+    bench.deaf.clear();
+    bench.pass(TIMEOUT_US * 5 / 2);
+    assert_eq!(bench.writer.sync_state(MemberIndex(2)), SyncState::Resyncing);
+    bench.flush_reaches_copies();
+    assert_eq!(bench.commit(), Asked::WriteAndFlush);
+}
