@@ -112,25 +112,24 @@ impl CheckedRing {
     /// Ends an operation of the ring. Returns `None` if the pool goes on with it.
     #[inline]
     fn finish(&mut self, completion: Completion) -> Option<Completion> {
-        let Flight { token, operation, other, checks, mut segments, change } =
+        let Flight { token, operation, other, checks, mut segments, mut change } =
             self.flights.remove(completion.token as usize);
         let result = completion.result;
         let file = other.as_ref().unwrap_or(&self.file);
+        // The sums of a durable write are stored before the map is synced for it.
+        if let Checks::Held(held) = &*checks
+            && let Some(change) = change.take_if(|_| result.is_ok())
+        {
+            self.spare_sums.push(held.0.end(change));
+        }
         checks.note_result(operation, result);
         let mut is_complete = true;
-        if let Some(change) = change
-            && let Checks::Held(held) = &*checks
-        {
-            match result {
-                Ok(()) => self.spare_sums.push(held.0.end(change)),
-                Err(error) => {
-                    let holder = held.0.clone();
-                    let change = Mutex::new(Some(change));
-                    let failed = FailedWrite { file: file.clone(), holder, change, error, _checks: checks.clone() };
-                    self.pooled.add(Arc::new(failed), operation, &segments, token);
-                    is_complete = false;
-                }
-            }
+        if let (Some(change), Checks::Held(held), Err(error)) = (change, &*checks, result) {
+            let holder = held.0.clone();
+            let change = Mutex::new(Some(change));
+            let failed = FailedWrite { file: file.clone(), holder, change, error, _checks: checks.clone() };
+            self.pooled.add(Arc::new(failed), operation, &segments, token);
+            is_complete = false;
         } else if let Operation::Read { offset } = operation
             && result.is_ok()
             // SAFETY: the caller of `submit` keeps the memory valid until it has the completion.
