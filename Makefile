@@ -38,7 +38,7 @@ SAMPLE ?= 1
 # Of `make soak`.
 SECONDS ?= 14400
 SHRINK_SECONDS ?= 1800
-SITES ?= $(shell nproc)
+SITES ?= $(shell echo $$((($$(nproc) + 1) / 2)))
 SEED ?= $(shell date +%s)
 
 # Runs the tiers of tests that follow, and prints their times.

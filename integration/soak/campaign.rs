@@ -1,9 +1,11 @@
-//! Plays the stories of one seed after the other, on several sites at once. A site waits most of the time.
+//! Plays the stories of one seed after the other, on several sites at once.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
+
+use support::paths::this_test;
 
 use crate::author;
 use crate::outcome::Counts;
@@ -40,7 +42,9 @@ impl Campaign {
         let tally = Mutex::new(Tally::default());
         thread::scope(|scope| {
             for _ in 0..self.sites {
-                scope.spawn(|| self.play(&tally));
+                // The name allows a site to run the last release.
+                let site = thread::Builder::new().name(this_test());
+                site.spawn_scoped(scope, || self.play(&tally)).expect("a thread for a site");
             }
         });
         let Tally { counts, failed_seeds, .. } = tally.into_inner().unwrap();
@@ -73,6 +77,6 @@ impl Campaign {
 }
 
 /// The rounds of one site.
-const ROUNDS: usize = 25;
+pub const ROUNDS: usize = 25;
 /// After so many failed seeds, no further site begins.
 const FAILURES_MAX: usize = 5;

@@ -95,7 +95,7 @@ fn subcommands_in(help: &str) -> Vec<&str> {
 fn lines_of_random_stories() -> BTreeSet<String> {
     let mut lines = Vec::new();
     for seed in 0..SEEDS {
-        let story = author::story(author::setup(seed), crate::ROUNDS);
+        let story = author::story(author::setup(seed), crate::campaign::ROUNDS);
         let mut model = Model::new(&story.setup);
         let addresses = vec![Ipv4Addr::LOCALHOST; story.setup.hosts];
         let mut facts = Facts { addresses, members: vec![HostId::FIRST], ..Facts::default() };

@@ -136,7 +136,8 @@ impl Host {
     }
 
     pub fn enter(&self, program: &str) -> Command {
-        let mut enter = Command::new("nsenter");
+        // With a bare name and another PATH, Rust forks, which is slow in a test whose drives lie in its memory.
+        let mut enter = Command::new("/usr/bin/nsenter");
         enter.args(["--all", "--root", "--wd", "--target", &self.systemd, program]);
         enter.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").env("LC_ALL", "C.UTF-8").stdin(Stdio::null());
         enter
