@@ -122,6 +122,13 @@ impl TicketRecord {
         self.claims.retain(|claim| claim.attachment != Some(attachment));
     }
 
+    /// Makes the claims read-only that `last_write` shows to have written nothing. None of them may be able to write any more.
+    pub fn close_idle_claims(&mut self, last_write: LastWrite) {
+        for claim in &mut self.claims {
+            claim.writes_from.take_if(|from| !last_write.may_reach(*from));
+        }
+    }
+
     /// Voids the tickets of all claims but one, as their guests may have read unfinished writes that are lost.
     pub fn void_claims_before(&mut self, attachment: Uuid) {
         self.valid = self.valid.marks();

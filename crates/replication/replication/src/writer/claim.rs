@@ -283,9 +283,10 @@ impl Writer {
         }
         let here = self.in_sync().without(self.lost());
         tables.retain(|&member, _| !self.member(member).is_lost());
-        self.learn_tickets(self.last_write_in(&tables));
+        let last_write = self.last_write_in(&tables);
+        self.learn_tickets(last_write);
         if self.must_refuse_guest(here) {
-            return self.give_back();
+            return self.give_back(here, last_write);
         }
         // The next checkpoint follows one that all copies have noted.
         let checkpoint = here.iter().map(|member| self.member(member).checkpoint).min().unwrap_or_default();

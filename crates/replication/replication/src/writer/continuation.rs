@@ -17,13 +17,15 @@ pub struct Continuation {
     ticket: Ticket,
     /// The writer that the claim replaces.
     replaced: Option<WriterId>,
+    /// The latest write before this claim, if the guest is refused and every copy in sync has shown its region table.
+    proven_last_write: Option<LastWrite>,
 }
 
 impl Writer {
     /// Declares that the guest continues where it was. Unless its ticket is valid, the writer stops with
     /// [`StopReason::Changed`] before it serves. Must be called right after [`attach`](Self::attach).
     pub fn continue_guest(&mut self, ticket: Ticket) {
-        self.continuation = Some(Continuation { ticket, replaced: None });
+        self.continuation = Some(Continuation { ticket, replaced: None, proven_last_write: None });
     }
 
     /// Whether the guest may continue, as far as the stored view shows. Called just before the claim.
@@ -53,8 +55,12 @@ impl Writer {
         !self.tickets().contains(continuation.ticket) || here.without(self.once_unreached()).is_empty()
     }
 
-    /// Stores a view that names the writer before this one, and stops.
-    pub(super) fn give_back(&mut self) {
+    /// Stores a view that names the writer before this one, and stops. The copies that are `here` have shown `last_write`.
+    pub(super) fn give_back(&mut self, here: MemberSet, last_write: LastWrite) {
+        let has_seen_all = here == self.in_sync() && self.once_unreached().is_empty();
+        if let Some(continuation) = &mut self.continuation {
+            continuation.proven_last_write = has_seen_all.then_some(last_write);
+        }
         self.phase = Phase::GivingBack { since: self.now, retry_at: None };
         self.store_former_writer();
     }
@@ -64,6 +70,12 @@ impl Writer {
         let number = self.view.number.next();
         let mut next = View { number, writer: replaced, ..self.view.clone() };
         next.ticket_record_mut().remove_claim(self.me.attachment);
+        // This claim has given its stamp to the regions with an intent. That must not count as a write of a claim in between.
+        if let Some(last_write @ LastWrite::Open(_)) =
+            self.continuation.as_ref().and_then(|guest| guest.proven_last_write)
+        {
+            next.ticket_record_mut().close_idle_claims(last_write);
+        }
         next.history.begin(number, next.writer.as_ref().map(|writer| writer.attachment));
         self.actions.push(Action::Swap { current: self.view.number, next: Box::new(next) });
     }

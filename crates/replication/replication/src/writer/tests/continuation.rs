@@ -86,6 +86,24 @@ fn refused_guest_gives_the_volume_back() {
 }
 
 #[test]
+fn source_goes_on_after_a_target_has_died_in_its_claim_and_was_refused() {
+    // The source has written again, and no copy has heard of the target's first claim.
+    let mut refused = Bench::attach(claimed_by_the_target(), None, &[1, 1], true);
+    let shown = Shown { accepted: ViewNumber(6), attachment: Some(SOURCE) };
+    refused.shown.extend([(0, shown), (1, shown)]);
+    refused.writer.continue_guest(Ticket::of_stamp(refused.writer.view().volume, ViewNumber(5).into()));
+    refused.run();
+    assert!(is_refused(&refused));
+
+    let mut source = Bench::attach(last_stored(&refused), None, &[1, 1], true);
+    source.shown = refused.shown;
+    source.rows.iter_mut().for_each(|row| row.written = ViewNumber(8).into());
+    source.writer.continue_guest(Ticket::of_claim(SOURCE));
+    source.run();
+    assert!(is_served(&source));
+}
+
+#[test]
 fn volume_is_given_back_when_the_store_can_be_reached() {
     let mut bench = Bench::attach(claimed_by_the_target(), None, &[1, 1], false);
     bench.rows[2].written = ViewNumber(7).into();
