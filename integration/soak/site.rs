@@ -38,6 +38,8 @@ pub trait Site {
     fn reports_lost_writes(&mut self, host: HostId, disk: &str) -> bool;
     /// How the stored bytes of an idle disk's copies differ.
     fn difference_of_copies(&mut self, disk: &str) -> Option<String>;
+    /// Deletes each backup that the target lists.
+    fn delete_all_backups(&mut self, host: HostId);
     /// The directories, processes and space that a site without disks and backups should not have.
     fn leftovers(&mut self) -> Vec<String>;
     /// Writes the logs of all hosts into a folder.

@@ -250,6 +250,14 @@ impl Site for Hosts {
         self.compare_data_files(disk)
     }
 
+    fn delete_all_backups(&mut self, host: HostId) {
+        let list = self.run(host, &format!("sealblk backup list {} --json", script::TARGET));
+        let backups: Vec<ListedBackup> = serde_json::from_str(&list.stdout).expect("a list of backups");
+        for backup in backups {
+            self.insist(&script::delete_backup(host, &backup.reference()));
+        }
+    }
+
     fn leftovers(&mut self) -> Vec<String> {
         self.nodes.iter().flat_map(|node| self.leftovers_of(node)).collect()
     }

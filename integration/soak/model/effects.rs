@@ -5,7 +5,7 @@ use std::iter::zip;
 
 use super::{Backup, DISK_BYTES, Disk, GROWTH_BYTES, Model, Origin, Shape, Snapshot, Vm, VolumeNumber};
 use crate::step::{
-    BackupAction, Class, DiskAction, DriveFault, Fault, HostAction, HostId, Mode, Release, Step, VmEvent,
+    BackupAction, Class, DiskAction, DriveFault, Fault, GroupAction, HostAction, HostId, Mode, Release, Step, VmEvent,
 };
 
 impl Model {
@@ -27,6 +27,7 @@ impl Model {
             Step::Vm { disk, does } => self.disk_mut(disk).apply(*does),
             Step::Disk { disk, does } => self.apply_to_disk(disk, does),
             Step::Group { disks, does } => {
+                self.has_groups |= matches!(does, GroupAction::BackUp(_));
                 zip(disks, does.on_members()).for_each(|(disk, does)| self.apply_to_disk(disk, &does));
             }
             Step::Backup { backup, does } => self.apply_to_backup(backup, does),

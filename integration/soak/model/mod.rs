@@ -28,6 +28,8 @@ pub struct Model {
     is_syncing: bool,
     /// Whether the present release may have made a backup.
     has_packs: bool,
+    /// Whether disks have been backed up together. A prune then keeps further backups, so that their groups stay complete.
+    pub has_groups: bool,
     volumes_made: u32,
 }
 
@@ -108,6 +110,7 @@ impl Model {
             recent_faults: Vec::new(),
             is_syncing: false,
             has_packs: false,
+            has_groups: false,
             volumes_made: 0,
         }
     }

@@ -102,6 +102,9 @@ impl Run<'_> {
             }
             self.take(&Step::backup(&backup.name, BackupAction::Delete))?;
         }
+        if self.model.has_groups {
+            self.site.delete_all_backups(self.model.backup_host());
+        }
         self.await_well()?;
         self.wait(Faults::Last, |run| {
             let leftovers = run.site.leftovers();

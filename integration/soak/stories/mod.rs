@@ -95,6 +95,16 @@ mod tier_long {
     }
 
     #[test]
+    fn prune_keeps_the_last_group() {
+        play(include_str!("prune_keeps_the_last_group.story"));
+    }
+
+    #[test]
+    fn site_outlasts_damage_in_etcd() {
+        play(include_str!("site_outlasts_damage_in_etcd.story"));
+    }
+
+    #[test]
     fn node_without_keys_forges_records_in_vain() {
         play(include_str!("node_without_keys_forges_records.story"));
     }

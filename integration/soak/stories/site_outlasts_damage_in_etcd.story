@@ -1,0 +1,22 @@
+# A bit flips in the files of each member of etcd in turn, and that member is killed.
+{"seed":1,"hosts":3,"replace_after_s":600}
+{"disk":{"disk":"vm","does":{"add":{"host":"a","members":["a","b","c"],"sector_bytes":512}}}}
+{"vm":{"disk":"vm","does":{"boot":"a"}}}
+{"fault":{"flip-bit":{"host":"b","among":"store","choice":11}}}
+{"fault":{"service":{"host":"b","service":"store","is":"killed"}}}
+{"wait":{"ms":1500}}
+"probe"
+"mend"
+"settle"
+{"fault":{"flip-bit":{"host":"c","among":"store","choice":12}}}
+{"fault":{"service":{"host":"c","service":"store","is":"killed"}}}
+{"wait":{"ms":1500}}
+"probe"
+"mend"
+"settle"
+{"fault":{"flip-bit":{"host":"a","among":"store","choice":16}}}
+{"fault":{"service":{"host":"a","service":"store","is":"killed"}}}
+{"wait":{"ms":1500}}
+"probe"
+"mend"
+"settle"
