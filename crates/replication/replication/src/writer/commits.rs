@@ -36,7 +36,7 @@ impl Commits {
                 self.since_flush = SinceFlush::Nothing;
             }
             (GuestOperation::Write { .. }, SinceFlush::Nothing) => self.since_flush = SinceFlush::OneWrite,
-            _ if operation.changes_content() => {
+            _ if !operation.is_read() => {
                 self.in_a_row = 0;
                 self.since_flush = SinceFlush::More;
             }

@@ -17,7 +17,8 @@ pub struct Continuation {
     ticket: Ticket,
     /// The writer that the claim replaces.
     replaced: Option<WriterId>,
-    /// The latest write before this claim, if the guest is refused and every copy in sync has shown its region table.
+    /// The latest write before this claim, if the guest is refused and the copies that are still in sync have shown their region
+    /// tables. One of them is enough, as no claim writes before each copy in sync has accepted it.
     proven_last_write: Option<LastWrite>,
 }
 
