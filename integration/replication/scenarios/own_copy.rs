@@ -245,6 +245,8 @@ mod tier_long {
                 std::thread::sleep(BETWEEN_PROBES);
                 put_back(&holder, file);
             }
+            // An earlier write would make the open files newer than those that are back.
+            wait_until("a probe that finds the files", || !copy.join("restoring").exists());
             guest.write(0, &pattern(2, MIB / 2));
             guest.flush();
             stop(&mut service);

@@ -95,6 +95,7 @@ pub use error::StoreError;
 pub use holder::{LockHolder, LockHolderError};
 pub use last_flush::LastFlushFile;
 use model::Origin;
+pub use paths::AtPath;
 use process::wait;
 pub use record_bytes::RecordBytes;
 pub use record_file::open_without_access_time;

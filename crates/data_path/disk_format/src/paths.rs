@@ -1,13 +1,43 @@
 //! Checks that the paths of an open volume still lead to the files that are open.
 
 use std::fs::{File, Metadata};
+use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use crate::layers::{self, LayerList};
 use crate::{LockMode, REGIONS_FILE, Store, StoreError};
 
+/// What the path of an open file leads to. The variants are in the order of how far that is from the open file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AtPath {
+    OpenFile,
+    /// Another file with the same length and the same time of the last write, as `cp -p` makes it.
+    Duplicate,
+    /// A file that may be of any age, or nothing.
+    Other,
+}
+
+impl AtPath {
+    pub(crate) fn of(file: impl AsFd, path: &Path) -> AtPath {
+        let (Ok(open), Ok(named)) = (rustix::fs::fstat(file), rustix::fs::stat(path)) else { return AtPath::Other };
+        let has_same_time = named.st_mtime == open.st_mtime && named.st_mtime_nsec == open.st_mtime_nsec;
+        if named.st_dev == open.st_dev && named.st_ino == open.st_ino {
+            AtPath::OpenFile
+        } else if named.st_size == open.st_size && has_same_time {
+            AtPath::Duplicate
+        } else {
+            AtPath::Other
+        }
+    }
+}
+
 impl Store {
+    /// What the path of the data leads to.
+    pub fn data_at_path(&self) -> AtPath {
+        AtPath::of(&self.data, &self.data_path)
+    }
+
     /// Fails unless the paths of an open copy with these layers and this size still lead to its whole files. Descriptors go on
     /// working when a file is deleted, or when its drive is unmounted.
     ///
@@ -63,4 +93,33 @@ fn check_identity_of(file: &File, path: &Path) -> Result<(), StoreError> {
     let now = path.metadata().map(identity).map_err(StoreError::io(path, "examine"))?;
     let open = file.metadata().map(identity).map_err(StoreError::io(path, "examine"))?;
     if open == now { Ok(()) } else { Err(StoreError::Replaced { path: path.to_owned() }) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn file_that_is_put_back_is_a_duplicate_only_with_the_length_and_time_of_the_open_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("data");
+        fs::write(&path, "new").unwrap();
+        let open = File::open(&path).unwrap();
+        assert_eq!(AtPath::of(&open, &path), AtPath::OpenFile);
+        fs::remove_file(&path).unwrap();
+        assert_eq!(AtPath::of(&open, &path), AtPath::Other);
+
+        let written = open.metadata().unwrap().modified().unwrap();
+        let put_back = |content: &str, age: Duration| {
+            fs::write(&path, content).unwrap();
+            File::open(&path).unwrap().set_modified(written - age).unwrap();
+            AtPath::of(&open, &path)
+        };
+        assert_eq!(put_back("new", Duration::ZERO), AtPath::Duplicate);
+        assert_eq!(put_back("old", Duration::from_millis(1)), AtPath::Other);
+        assert_eq!(put_back("n", Duration::ZERO), AtPath::Other);
+    }
 }

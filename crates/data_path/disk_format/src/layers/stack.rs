@@ -16,7 +16,7 @@ use super::list::LayerList;
 use super::merge::Merge;
 use super::{SnapshotError, chunk_parts, folder};
 use crate::reserve::Reserve;
-use crate::{Store, StoreError, read_view_record, sums};
+use crate::{AtPath, Store, StoreError, read_view_record, sums};
 use block_io::blocking::Blocking;
 use block_io::buffer::{BUFFER_ALIGN, Scratch};
 use block_io::file::BlockFile;
@@ -258,6 +258,13 @@ impl Stack {
         };
         let mut lasting = files.open.iter().skip(1).filter(|file| !files.list.takes_part_in_merge(file.layer));
         lasting.any(is_unlinked) && Arc::ptr_eq(&files, &self.now().files)
+    }
+
+    /// What the paths of the open layers above the lowest one lead to, at worst.
+    pub fn layers_at_paths(&self) -> AtPath {
+        let files = self.now().files;
+        let at_path = |file: &Arc<LayerFile>| AtPath::of(&*file.sectors, &folder::sectors_path(&self.dir, file.layer));
+        files.open.iter().skip(1).map(at_path).max().unwrap_or(AtPath::OpenFile)
     }
 
     /// Changes what all files make of unproven blocks.

@@ -49,7 +49,7 @@ use block_io::request_queue::Target;
 use block_io::{Engine, EngineKind, Engines};
 use disk_format::layers::{LayerList, ServedStack, Stack};
 use disk_format::{
-    LastFlushFile, LockHolder, LockMode, RegionTableError, RegionTableFile, SUPERBLOCK_FILE, Store, StoreError,
+    AtPath, LastFlushFile, LockHolder, LockMode, RegionTableError, RegionTableFile, SUPERBLOCK_FILE, Store, StoreError,
     Superblock, VIEW_RECORD_FILE, keep_room_for_views, read_superblock, read_view_record, replace_view_record,
 };
 use model::{Checkpoint, FlushNumber, Incarnation, MemberState, NodeName, View, ViewNumber};
@@ -443,6 +443,9 @@ impl OpenCopy {
             Err(error) => error,
         };
         let is_incomplete = self.has_missed_file() && !matches!(error, StoreError::Replaced { .. });
+        if self.has_missed_file() && !is_incomplete && self.has_rescued_files() {
+            restore_mark::remove(self.dir());
+        }
         if !error.is_missing_file() && !is_incomplete {
             return Err(CopyError::from(error).into());
         }
@@ -457,6 +460,12 @@ impl OpenCopy {
             );
         }
         Err(PersistError::Unlinked(error))
+    }
+
+    /// Whether the deleted files with sectors were put back from their open descriptors, and so have every write.
+    fn has_rescued_files(&self) -> bool {
+        let layers = self.stack.get().map_or(AtPath::OpenFile, |served| served.stack().layers_at_paths());
+        self.store.data_at_path().max(layers) == AtPath::Duplicate
     }
 
     /// The error of a copy whose missing files have come back: what it still lacks, or else that it is replaced.
