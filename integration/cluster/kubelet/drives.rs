@@ -40,9 +40,8 @@ mod tier_long {
 
             verify_during(&mut guest, golden(), || {
                 fixture.nodes[NODE].host.run(PULL);
-                wait_until("the drive in the status", || {
-                    replica.status_of(&volume).to_string().contains("drive default/a")
-                });
+                // The volume's status names the drive only until the copy is rebuilt, which may take a second.
+                wait_until("a faulty drive", || replica.drive("default/a").is_some_and(|drive| drive.fault.is_some()));
                 replica.run("replica status --ready");
                 let list = replica.run("drive list");
                 println!("{list}");

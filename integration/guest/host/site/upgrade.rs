@@ -50,10 +50,9 @@ fn renew_go_back_and_recover(release: Release) {
     site.run(A, "mkdir /backups && sealblk backup create own /backups && sealblk key rotate /root/saved.key --yes");
     install(&site, "/released.deb");
     if release == Release::LAST {
-        site.run(
-            A,
-            "sealblk key load /root/saved.key && sealblk backup verify /backups --wrapping-key /root/saved.key",
-        );
+        // That release reads no backup of the present one, so the manual asks for a new backup.
+        site.run(A, "sealblk key load /root/saved.key && mkdir /later && sealblk backup create own /later");
+        site.run(A, "sealblk backup verify /later --wrapping-key /root/saved.key");
     }
     site.run(A, "sealblk disk attach resting && sealblk disk export resting - >/dev/null");
     site.run(A, "sealblk disk snapshot own@back && test -z \"$(systemctl --failed --quiet)\"");

@@ -185,15 +185,6 @@ mod tier_long {
             assert!(is_on_nvme(volume["volume"].as_str().unwrap()), "{volume}");
         }
 
-        let mut earlier = std::process::Command::new(releases::Release::V0_8.program());
-        succeed(earlier.current_dir(site.path("")).args([
-            "backup",
-            "restore",
-            "vm",
-            &target,
-            "--key=file:key-vm",
-            "--dir=old",
-        ]));
         let refused = site.command_as_installed(NODE, "go-back 0.8.0 --dry-run").output().unwrap();
         let said = String::from_utf8_lossy(&refused.stdout);
         assert!(

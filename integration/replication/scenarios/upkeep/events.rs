@@ -491,6 +491,7 @@ mod tier_long {
         // The old directory lacks the layer of a later snapshot, and is whole all the same.
         let service = site.serve(0, &disk);
         let mut guest = Guest::connect(&service.socket);
+        guest.stay();
         go_on(&mut guest, 1, 5);
         site.run(&format!("volume snapshot {} later", service.socket.display()));
         shell("rm -r $OLD.away; mv $COPY $OLD.away; mv $OLD $COPY", 1);

@@ -197,7 +197,7 @@ mod tier_long {
         let mut service = Writer { process: site.begin(3, &words), socket: site.run_dir(3).join("vm") }.serving();
         let load = start_guest(&service);
         move_copy(&site, &service, 2, 3);
-        service.process.await_line("through its replica");
+        service.process.await_line("the copy on this node does not open");
         load.await_progress(100);
         site.await_all_on([0, 1, 3]);
         load.finish();
