@@ -49,6 +49,7 @@ impl Campaign {
         });
         let Tally { counts, failed_seeds, .. } = tally.into_inner().unwrap();
         assert!(failed_seeds.is_empty(), "these seeds have failed: {failed_seeds:?}");
+        assert!(counts.steps > 0, "no site has run");
         counts
     }
 

@@ -180,6 +180,7 @@ impl Model {
                     let newest = before.iter().rfind(|other| other.volume == backup.volume).expect("the backup itself");
                     backup.is_protected || backup.name == newest.name
                 });
+                self.has_pruned_groups |= self.has_groups && self.backups.len() < before.len();
             }
             _ => {}
         }

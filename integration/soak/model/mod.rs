@@ -28,8 +28,10 @@ pub struct Model {
     is_syncing: bool,
     /// Whether the present release may have made a backup.
     has_packs: bool,
-    /// Whether disks have been backed up together. A prune then keeps further backups, so that their groups stay complete.
-    pub has_groups: bool,
+    /// Whether disks have been backed up together.
+    has_groups: bool,
+    /// Whether a prune may have kept backups that the model has dropped, so that their groups stay complete.
+    pub has_pruned_groups: bool,
     volumes_made: u32,
 }
 
@@ -111,6 +113,7 @@ impl Model {
             is_syncing: false,
             has_packs: false,
             has_groups: false,
+            has_pruned_groups: false,
             volumes_made: 0,
         }
     }

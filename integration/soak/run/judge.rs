@@ -102,7 +102,7 @@ impl Run<'_> {
             }
             self.take(&Step::backup(&backup.name, BackupAction::Delete))?;
         }
-        if self.model.has_groups {
+        if self.model.has_pruned_groups {
             self.site.delete_all_backups(self.model.backup_host());
         }
         self.await_well()?;

@@ -495,7 +495,8 @@ impl Fleet {
         // The stamps of a fill count for the guest that runs meanwhile. That guest keeps the disk.
         let has_gone_on = |machine: &Machine| machine.last.is_some() && machine.state == State::Starting;
         let has_other_filled = self.world.scenario.fills.is_some() && self.machines.values().any(has_gone_on);
-        if have_others_written || has_other_filled {
+        let was_never_served = self.machines[&number].last.is_none();
+        if have_others_written || has_other_filled && was_never_served {
             return Ok(());
         }
         Err(format!("machine {number} is refused, and nothing has changed: {}", self.describe()))
