@@ -8,7 +8,7 @@
 //!   next guest does not depend on the store;
 //! - **that lists the valid tickets anew**, if stamps have hidden some while a guest was only reading.
 //!
-//! A guest that writes, pauses or migrates waits for none of these views.
+//! A guest that writes, pauses or migrates waits for none of these views. Only its mark waits briefly for a copy that is joining.
 
 use super::{GuestOperation, LocalCache, MemberSet, Phase, Time, Writer};
 use model::{CacheLoss, ClaimKind, LastWrite, MemberIndex, Stamp, Ticket, TicketRecord, Tickets, View, ViewNumber};
@@ -76,6 +76,12 @@ impl Writer {
             self.tickets.user = User::Reading;
             self.consider_change();
         }
+    }
+
+    /// Whether a mark would get a stamp that the next writer knows. A copy that is joining may bring later stamps, and the view
+    /// that takes the copy in was made without the mark.
+    pub fn is_ready_for_mark(&self) -> bool {
+        self.last_write().is_some() && !self.change.next().is_some_and(|next| self.takes_in_copy(next))
     }
 
     /// Makes the mark of a guest valid that has stopped, and returns its stamp. While some copy in sync has an intent, there
@@ -226,10 +232,9 @@ impl Writer {
             next.ticket_record_mut().cache_loss.clone_from(&self.tickets.cache_loss);
         }
         self.apply_snapshot_marks(next);
-        // A copy that joins brings the intents of its resync.
-        let takes_in_copy = next.in_sync().any(|member| !self.in_sync().contains(member));
         let must_ignore_stamps = match self.tickets.user {
-            User::None => takes_in_copy || self.maintenance().is_some(),
+            // A copy that joins brings the intents of its resync.
+            User::None => self.takes_in_copy(next) || self.maintenance().is_some(),
             User::Finished => true,
             User::Reading | User::AboutToWrite | User::Writing => false,
         };
@@ -246,6 +251,10 @@ impl Writer {
                 record.add_claim(self.me.attachment, Some(writes_from));
             }
         }
+    }
+
+    fn takes_in_copy(&self, next: &View) -> bool {
+        next.in_sync().any(|member| !self.in_sync().contains(member))
     }
 
     /// Whether the record lacks a valid ticket or is long, and can be replaced now.

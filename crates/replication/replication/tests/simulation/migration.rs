@@ -360,7 +360,7 @@ impl Fleet {
         let end = self.world.now + PATIENCE_US;
         while self.world.now < end {
             let writer = &mut self.world.processes.get_mut(&process).ok_or("a process has ended at rest")?.writer;
-            if writer.last_write().is_some()
+            if writer.is_ready_for_mark()
                 && let Some(stamp) = writer.issue_mark()
             {
                 self.machine(number).left.ticket = Some(Ticket::of_stamp(writer.view().volume, stamp));

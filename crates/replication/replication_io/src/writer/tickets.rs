@@ -22,8 +22,8 @@ impl ReplicatedVolume {
     pub fn issue_mark(&self) -> Option<Stamp> {
         let is_comparing = self.shared.look(|state| state.writer.unreconciled_regions() > 0);
         let patience = if is_comparing { COMPARISON_PATIENCE } else { CHECKPOINT_PATIENCE };
-        if let Err(error) = self.await_writer(patience, |writer| writer.last_write().is_some()) {
-            log::debug!("the guest's mark gets no stamp: {error}");
+        if let Err(error) = self.await_writer(patience, Writer::is_ready_for_mark) {
+            log::debug!("the guest's mark waits no longer: {error}");
         }
         self.shared.with_writer(None, |state, _| state.writer.issue_mark())
     }

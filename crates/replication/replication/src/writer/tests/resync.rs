@@ -4,7 +4,7 @@ use super::*;
 
 /// A bench whose member 1 was away while the guest wrote to all four regions, and is being resynced now. `held` holds
 /// answers back.
-fn returning(held: fn(&Request) -> bool) -> Bench {
+pub(super) fn returning(held: fn(&Request) -> bool) -> Bench {
     let mut bench = Bench::serving(&[1, 1], false);
     bench.deaf = vec![1];
     bench.restart(1, 2);

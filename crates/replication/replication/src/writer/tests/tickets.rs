@@ -1,6 +1,7 @@
 //! The tickets that the next writer finds, at whatever moment a writer ends.
 
 use super::continuation::last_stored;
+use super::resync::returning;
 use super::scrub::PLAN;
 use super::*;
 use model::{LastWrite, Tickets};
@@ -126,4 +127,23 @@ fn mark_without_a_stamp_is_stored_and_lasts_until_the_next_write() {
     bench.write(2, 0);
     assert!(!bench.writer.tickets().contains(mark));
     assert!(!after_rest(&mut bench).contains(mark));
+}
+
+#[test]
+fn mark_waits_for_a_copy_that_is_joining() {
+    let mut bench = returning(|request| matches!(request, Request::Write { sparse: true, .. }));
+    bench.writer.guest_stopped(Time(bench.now));
+    bench.run();
+    assert!(bench.writer.is_ready_for_mark());
+
+    bench.stores = false;
+    bench.answer();
+    bench.pass(TIMEOUT_US / 2);
+    assert!(bench.writer.last_write().is_some());
+    assert!(!bench.writer.is_ready_for_mark());
+    bench.stores = true;
+    bench.writer.swapped(Time(bench.now), Swapped::Stored);
+    bench.run();
+    assert_eq!(bench.writer.sync_state(MemberIndex(1)), SyncState::InSync);
+    assert!(bench.writer.is_ready_for_mark());
 }
