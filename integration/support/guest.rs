@@ -187,9 +187,7 @@ impl Guest {
     /// positions are unknown.
     pub fn reconnect(&mut self, socket: &Path) {
         self.set_up_again(socket);
-        for index in 0..self.rings.len() {
-            self.enable(index, true);
-        }
+        self.resume();
     }
 
     /// Loses the connection, and keeps everything else.
@@ -312,6 +310,16 @@ impl Guest {
     /// Enables or disables a ring.
     pub fn enable(&mut self, index: usize, enable: bool) {
         self.frontend.set_vring_enable(index, enable).expect("SET_VRING_ENABLE");
+    }
+
+    /// Disables all rings.
+    pub fn pause(&mut self) {
+        (0..self.rings.len()).for_each(|index| self.enable(index, false));
+    }
+
+    /// Enables all rings.
+    pub fn resume(&mut self) {
+        (0..self.rings.len()).for_each(|index| self.enable(index, true));
     }
 
     /// Stops a ring and returns the available index at which it stopped.

@@ -255,6 +255,40 @@ mod tier_long {
     }
 
     #[test]
+    fn paused_guest_keeps_what_it_has_written_to_deleted_files_of_the_last_copy() {
+        for (last, gone, removed) in [(HOST, 1, 2), (1, 2, HOST)] {
+            let mut site = start(Site::new(""));
+            let disk = parent(&site);
+            let mut service = serve(&site, &disk, "");
+            site.run(&format!("volume remove-member {} {}", service.socket.display(), name(removed)));
+            let mut guest = connect(&service);
+            site.kill(gone);
+            assert_works(&mut guest);
+            let copy = site.copy(last, &disk);
+            let holder = LockHolder::read(&copy).unwrap().unwrap();
+            let files = [Damage::Missing("data"), Damage::MissingLayer].map(|damage| damage.apply(&copy));
+            guest.write(0, &pattern(2, MIB));
+            guest.flush();
+
+            guest.pause();
+            files.iter().for_each(|file| put_back(&holder, file));
+            if last == HOST {
+                stop(&mut service);
+                service = serve(&site, &disk, "");
+                guest.set_up_again(&service.socket);
+            } else {
+                site.kill(last);
+                site.start_replica(last);
+            }
+            guest.resume();
+            guest.write(0, &pattern(3, MIB / 2));
+            guest.flush();
+            stop(&mut service);
+            site.assert_has(HOST, &disk, "", &[&pattern(3, MIB / 2), &pattern(2, MIB)[MIB / 2..]].concat());
+        }
+    }
+
+    #[test]
     fn clone_its_fill_and_an_export_read_past_a_hung_drive() {
         let drive = Drive::new();
         let (site, _mounted) = site_on(&drive);

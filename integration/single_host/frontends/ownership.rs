@@ -36,14 +36,6 @@ fn assert_refused(guest: &mut Guest, served: &mut Served, reason: &str) {
     served.wait_for("the reason", |served| served.stderr().matches(reason).count() > before);
 }
 
-fn pause(guest: &mut Guest) {
-    (0..guest.rings.len()).for_each(|queue| guest.enable(queue, false));
-}
-
-fn resume(guest: &mut Guest) {
-    (0..guest.rings.len()).for_each(|queue| guest.enable(queue, true));
-}
-
 /// Another guest writes `data` to the beginning of the disk through its own process.
 fn overwrite(served: &Served, data: &[u8]) {
     served.guest().write(0, data);
@@ -86,7 +78,7 @@ fn second_process_gets_volume_when_rings_of_first_stop(configuration: Configurat
         let mut guest = first.guest_as(Options::CLOUD_HYPERVISOR.queues(2));
         guest.write(0, &pattern(round, BYTES));
         if round == 0 {
-            pause(&mut guest);
+            guest.pause();
         } else {
             (0..2).for_each(|queue| assert!(guest.stop_queue(queue) <= 1));
         }
@@ -113,16 +105,16 @@ fn paused_guest_goes_on_unless_disk_has_changed() {
     let mut guest = first.guest_as(Options::CLOUD_HYPERVISOR.queues(2));
     guest.done(1, &Request::write(0, &pattern(1, BYTES)));
     for _ in 0..3 {
-        pause(&mut guest);
-        resume(&mut guest);
+        guest.pause();
+        guest.resume();
         assert!(guest.done(1, &Request::read(0, BYTES)) == pattern(1, BYTES));
         // A guest that only reads does no harm.
-        pause(&mut guest);
+        guest.pause();
         assert!(second.guest().read(0, BYTES) == pattern(1, BYTES));
-        resume(&mut guest);
+        guest.resume();
     }
 
-    pause(&mut guest);
+    guest.pause();
     overwrite(&second, &pattern(2, BYTES));
     assert_refused(&mut guest, &mut first, CHANGED);
     // A front end that connects again, as QEMU does, is no other guest.
@@ -172,7 +164,7 @@ fn guest_paused_during_import_cannot_go_on() {
     };
     let refused = import();
     assert!(String::from_utf8_lossy(&refused.stderr).contains("is in use by another sealblk process"), "{refused:?}");
-    pause(&mut guest);
+    guest.pause();
     let imported = import();
     assert!(imported.status.success(), "{imported:?}");
     assert_refused(&mut guest, &mut served, CHANGED);
@@ -215,7 +207,7 @@ fn read_only_volume_is_shared() {
     guest.set_up();
     assert_refused(&mut guest, &mut writer, "the volume is in use by another process");
     drop(guests);
-    resume(&mut guest);
+    guest.resume();
     guest.write(0, &pattern(2, BYTES));
 }
 
@@ -245,11 +237,11 @@ fn block_device_changes_hands() {
     let mut other = Guest::negotiate(second.socket(), Options::CLOUD_HYPERVISOR);
     other.set_up();
     assert_refused(&mut other, &mut second, &format!("the volume is in use by process {}", first.pid()));
-    pause(&mut guest);
-    resume(&mut guest);
+    guest.pause();
+    guest.resume();
     assert!(guest.read(0, BYTES) == pattern(1, BYTES));
-    pause(&mut guest);
-    resume(&mut other);
+    guest.pause();
+    other.resume();
     assert!(other.read(0, BYTES) == pattern(1, BYTES));
     other.write(0, &pattern(2, BYTES));
     drop(other);
@@ -274,8 +266,8 @@ fn failed_flush_stays_failed_after_pause() {
     guest.write(0, &pattern(1, BYTES));
     for round in 0..3 {
         assert_eq!(guest.call(0, &Request::bare(FLUSH, 0)).status, IOERR, "round {round}");
-        pause(&mut guest);
-        resume(&mut guest);
+        guest.pause();
+        guest.resume();
     }
     drop(guest);
     let exit = served.terminate();
@@ -294,8 +286,8 @@ fn flush_that_has_failed_in_a_pause_is_not_forgotten_in_a_kill() {
     guest.flush();
     memory.fill();
     guest.write(0, &pattern(1, BYTES));
-    pause(&mut guest);
-    resume(&mut guest);
+    guest.pause();
+    guest.resume();
     served.kill();
     let mut served = Served::start(&volume);
     assert!(catch_unwind(AssertUnwindSafe(|| guest.reconnect(served.socket()))).is_err(), "the guest goes on");

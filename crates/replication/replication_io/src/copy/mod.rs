@@ -353,7 +353,9 @@ impl OpenCopy {
             // The open files of a copy in sync may be all that is left of the newest writes, so only the writer gives it up.
             let own_state = MemberState::InSync(self.incarnation);
             if view.is_none_or(|view| view.members.iter().any(|member| member.state == own_state)) {
-                restore_mark::set(self.dir());
+                if !self.has_rescued_files() {
+                    restore_mark::set(self.dir());
+                }
                 return Ok(());
             }
             restore_mark::set_behind(self.dir());
