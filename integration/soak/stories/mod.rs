@@ -40,6 +40,11 @@ mod tier_long {
     }
 
     #[test]
+    fn clone_is_filled_beside_an_idle_service() {
+        play(include_str!("clone_is_filled_beside_an_idle_service.story"));
+    }
+
+    #[test]
     fn serve_starts_beside_damaged_own_view() {
         play(include_str!("serve_starts_beside_damaged_own_view.story"));
     }

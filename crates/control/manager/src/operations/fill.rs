@@ -13,6 +13,7 @@ use super::merge::{Patience, merge_folder};
 use crate::catalog::ParentLink;
 use crate::copies::open::Opened;
 use crate::operations::CommandJob;
+use crate::orders::site::SiteMachines;
 use crate::orders::{Addressee, Order, Refusal, Terms, execute};
 use crate::{Handle, Kind, ManagerError, Replicated};
 use admin::client;
@@ -23,6 +24,7 @@ use crypto::xts::XtsKey;
 use disk_format::layers::read_list;
 use disk_format::{Claims, LockMode, StoreError};
 use model::{Origin, View};
+use ownership::copies::Machines;
 use process::wait;
 use replication::presence::Availability;
 use replication::writer::ResyncRate;
@@ -211,11 +213,20 @@ fn check_no_other_writer(
     if is_idle_here && writer.node == host.node {
         return Ok(());
     }
-    if matches!(replicated.availability(view)?, Availability::AtRest | Availability::Running) {
+    let may_have_machine = match replicated.availability(view)? {
+        Availability::Running => true,
+        Availability::AtRest => {
+            let machines = SiteMachines { views: replicated.views(), tls: host.tls, volume: replicated.id };
+            // Only in a site can the writer's host be asked.
+            replicated.store().site().is_none() || machines.is_on(&writer.node)
+        }
+        Availability::Free | Availability::Unknown => false,
+    };
+    if may_have_machine {
         let advice = if replicated.object().is_some() {
             "stop its pod, and give the command again"
         } else {
-            "name its socket there while a VM runs, or stop that process"
+            "give the command there while a VM runs, or stop that process"
         };
         return Err(not_filled(volume, format!("it is served on node {}: {advice}", writer.node)));
     }
