@@ -273,9 +273,13 @@ mod tier_long {
         let number =
             |name| env::var(name).ok().filter(|text| !text.is_empty()).map(|text| text.parse().expect("a number"));
         let end = Instant::now() + Duration::from_secs(number("SOAK_SECONDS").unwrap_or(0));
+        let mut faults = 0;
         for seed in number("SEED").unwrap_or(1).. {
             println!("seed {seed}");
-            play(&model::story(seed));
+            let steps = model::story(seed);
+            play(&steps);
+            faults += steps.iter().filter(|step| step.is_fault()).count();
+            println!("{faults} faults so far");
             if Instant::now() > end {
                 return;
             }

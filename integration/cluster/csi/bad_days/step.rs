@@ -55,6 +55,23 @@ pub enum Step {
     NewDrives,
 }
 
+impl Step {
+    pub fn is_fault(self) -> bool {
+        use Step::*;
+        matches!(
+            self,
+            RestartReplica(_)
+                | Drain(_)
+                | Blackout(_)
+                | Lose(..)
+                | RestoreObjects(_)
+                | RestoreEtcd
+                | NewCluster
+                | NewDrives
+        )
+    }
+}
+
 /// The form of a key in its PVC's Secret.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Form {
