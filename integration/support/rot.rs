@@ -6,8 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use admin::integrity::Integrity;
+use disk_format::LockHolder;
 use rustix::fs::FallocateFlags;
 use serde_json::Value;
+
+use crate::loopback::run;
 
 /// The range that one sum covers.
 pub const BLOCK_BYTES: u64 = 4096;
@@ -80,4 +83,15 @@ pub fn integrity(status: &mut Command) -> Integrity {
 
 fn open(path: &Path) -> File {
     File::options().read(true).write(true).open(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// Copies a deleted file from the process that has it open, as the manual says.
+pub fn put_back(holder: &LockHolder, file: &Path) {
+    let deleted = PathBuf::from(format!("{} (deleted)", file.display()));
+    let mut descriptors =
+        fs::read_dir(format!("/proc/{}/fd", holder.pid())).unwrap().map(|entry| entry.unwrap().path());
+    let open = descriptors.find(|link| fs::read_link(link).is_ok_and(|target| target == deleted));
+    let draft = file.with_file_name("rescued");
+    run(Command::new("cp").arg("-p").arg(open.expect("the file is closed")).arg(&draft));
+    fs::rename(draft, file).unwrap();
 }

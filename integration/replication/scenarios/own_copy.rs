@@ -16,6 +16,7 @@ use support::loopback::{BindMount, run};
 use support::mapped::Mapped;
 use support::nodes::{Writer, name};
 use support::pattern::pattern;
+use support::rot::put_back;
 use support::served::Served;
 use support::site::{Disk, Site};
 use support::volume::Volume;
@@ -44,17 +45,6 @@ fn assert_good_copy_stays(mut site: Site, harm: impl FnOnce(&Path, &mut Guest)) 
     assert_eq!(in_sync(&site, &disk), ["node-a", "node-b"]);
     site.start_replica(1);
     assert_works(&mut guest);
-}
-
-/// Copies a deleted file from the process that has it open, as the manual says.
-fn put_back(holder: &LockHolder, file: &Path) {
-    let deleted = PathBuf::from(format!("{} (deleted)", file.display()));
-    let mut descriptors =
-        fs::read_dir(format!("/proc/{}/fd", holder.pid())).unwrap().map(|entry| entry.unwrap().path());
-    let open = descriptors.find(|link| fs::read_link(link).is_ok_and(|target| target == deleted));
-    let draft = file.with_file_name("rescued");
-    run(Command::new("cp").arg("-p").arg(open.expect("the file is closed")).arg(&draft));
-    fs::rename(draft, file).unwrap();
 }
 
 fn assert_reload_passes_hung_drive(before_reload: impl FnOnce(&mut Guest)) {

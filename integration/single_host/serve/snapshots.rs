@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use disk_format::LockHolder;
 use serde_json::Value;
 use support::configuration::Configuration;
 use support::exporter::Exporter;
@@ -18,6 +19,7 @@ use support::nodes::{fail, succeed};
 use support::paths::sealblk_program;
 use support::pattern::pattern;
 use support::request::{DISCARD, Layout, OK, Request};
+use support::rot::put_back;
 use support::served::Served;
 use support::snapshots::{Counter, await_merged, content};
 use support::timing::repeat_if_late;
@@ -128,6 +130,30 @@ fn paused_guest_goes_on_after_a_snapshot_and_its_merge() {
     }
     drop(guest);
     served.terminate().assert_clean();
+}
+
+#[test]
+fn deleted_files_outlast_a_pause_and_are_rescued() {
+    for name in ["data", "layers/1"] {
+        let volume = Volume::create(Configuration::USUAL, SIZE);
+        let served = Served::start(&volume);
+        let mut guest = served.guest();
+        guest.write(0, &pattern(1, 2 * MIB));
+        say("snapshot", served.socket(), &["a"]);
+        guest.write(0, &pattern(2, MIB));
+        let holder = LockHolder::read(volume.directory()).unwrap().unwrap();
+        let file = volume.directory().join(name);
+        fs::remove_file(&file).unwrap();
+        guest.write(0, &pattern(3, MIB));
+
+        guest.pause();
+        put_back(&holder, &file);
+        served.terminate();
+        let served = Served::start(&volume);
+        guest.reconnect(served.socket());
+        assert!(guest.read(0, MIB) == pattern(3, MIB), "{name}");
+        assert!(guest.read(MIB as u64, MIB) == pattern(1, 2 * MIB)[MIB..], "{name}");
+    }
 }
 
 /// What another guest writes goes to a layer, and leaves `data` as it is.

@@ -198,6 +198,12 @@ pub enum ClaimError {
     /// Programs on this host use the volume as a file.
     #[error("the volume is in use by {program}, which has its file disk.img open: end that program first")]
     Open { program: String },
+    /// This process keeps deleted files open, which may have the only good data.
+    #[error(
+        "files of the volume were deleted or replaced while it was served, and stay open for their rescue until \
+         `sealblk serve` starts again"
+    )]
+    Unlinked,
     /// The guest resumes, and another guest may have changed the disk meanwhile.
     #[error(
         "another virtual machine has changed the disk since this one used it last, or was using the disk when this one \

@@ -426,6 +426,12 @@ impl Volume {
             || stack.is_some_and(|stack| stack.has_unlinked_layer())
     }
 
+    /// The stack that is served, if the file of a layer was deleted. The data of that file lasts while the stack does.
+    pub fn stack_with_deleted_layer(&self) -> Option<Arc<Stack>> {
+        let stack = lock(&self.served_stack).upgrade();
+        stack.filter(|stack| stack.has_deleted_layer())
+    }
+
     /// The status of the disk, for the admin socket.
     pub fn device_status(&self) -> DeviceStatus {
         let pvc = lock(&self.pvc).clone();

@@ -37,6 +37,11 @@ impl LayerFile {
         LayerFile { layer, sectors, marks, durability: Durability::default() }
     }
 
+    /// Whether the file of the sectors has no name any more.
+    pub(super) fn is_deleted(&self) -> bool {
+        rustix::fs::fstat(&self.sectors).is_ok_and(|status| status.st_nlink == 0)
+    }
+
     /// Reads sectors of this file alone. `bytes` must be aligned for direct I/O.
     pub(super) fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         self.perform(Operation::Read { offset }, &[Segment::new(bytes.as_mut_ptr(), bytes.len())])

@@ -135,7 +135,8 @@ impl Stack {
         let first = if merge.next < chunks { merge.next } else { merge.done };
         lock(&self.current).merge = Merge { layer: Some(layer), step: first..first, next: first, ..merge };
 
-        let moved = self.move_chunks(&files, upper, first..chunks, should_stop);
+        let moved =
+            check_linked(&files, upper).and_then(|()| self.move_chunks(&files, upper, first..chunks, should_stop));
         let mut current = lock(&self.current);
         current.merge.step = 0..0;
         let Merge { done, next, .. } = current.merge;
@@ -436,6 +437,12 @@ impl Stack {
         folder::keep_room(&self.dir, &list);
         Ok(())
     }
+}
+
+/// Fails if a file of a merge is deleted. Somebody may be rescuing that file, and would miss what is merged meanwhile.
+fn check_linked(files: &Files, upper: usize) -> io::Result<()> {
+    let Some(deleted) = files.open[upper - 1..=upper].iter().find(|file| file.is_deleted()) else { return Ok(()) };
+    Err(io::Error::other(format!("{} was deleted or replaced", deleted.sectors.path().display())))
 }
 
 /// The first chunk from `chunk` on in which a file may have sectors or marks. The search ends after [`GAP_CHUNKS`].

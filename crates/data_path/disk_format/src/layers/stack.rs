@@ -260,6 +260,13 @@ impl Stack {
         lasting.any(is_unlinked) && Arc::ptr_eq(&files, &self.now().files)
     }
 
+    /// Whether closing the stack would free the sectors of a layer above the lowest one.
+    pub fn has_deleted_layer(&self) -> bool {
+        let files = self.now().files;
+        // A merge takes its file off the list before it deletes that file.
+        files.open.iter().skip(1).any(|file| file.is_deleted()) && Arc::ptr_eq(&files, &self.now().files)
+    }
+
     /// What the paths of the open layers above the lowest one lead to, at worst.
     pub fn layers_at_paths(&self) -> AtPath {
         let files = self.now().files;

@@ -90,6 +90,8 @@ struct State {
     /// True once a flush has failed for good. The data is opened anew for each claim, and the kernel forgets the error
     /// then.
     has_lost_writes: bool,
+    /// The files of the last claim, if one of them was deleted or replaced. They stay open for their rescue.
+    unlinked: Option<Arc<layers::Stack>>,
 }
 
 /// The modification times of the folder and of the data.
@@ -173,7 +175,8 @@ impl Folder {
     }
 
     fn merge_when_idle(&self) {
-        if !self.read_only && !lock(&self.state).has_lost_writes {
+        let is_sound = |state: &State| !state.has_lost_writes && state.unlinked.is_none();
+        if !self.read_only && is_sound(&lock(&self.state)) {
             *lock(&self.idle_merge) = IdleMerge::start(&self.volume, &self.state);
         }
     }
@@ -197,6 +200,9 @@ impl Folder {
     /// Takes the lock, and waits a little if another process has it.
     fn lock(&self, store: &Store) -> Result<(), ClaimError> {
         let access = if self.read_only { LockMode::Shared } else { LockMode::Exclusive };
+        if lock(&self.state).unlinked.is_some() {
+            return Err(ClaimError::Unlinked);
+        }
         drop(lock(&self.idle_merge).take());
         let try_lock = || store.lock(access);
         match poll_while(RETRY, REST_PATIENCE, try_lock, |locked| matches!(locked, Err(StoreError::InUse { .. }))) {
@@ -306,6 +312,7 @@ impl Ownership for Folder {
         state.holder = None;
         let claim = attachment.claim();
         let has_written = attachment.is_written();
+        state.unlinked = self.volume.stack_with_deleted_layer();
         drop(attachment);
         if let Ok(store) = self.store() {
             // Hosts that share a device may each have a folder of their own.

@@ -59,6 +59,19 @@ fn layers_read_the_same_before_and_after_a_merge() {
 }
 
 #[test]
+fn nothing_is_merged_into_a_deleted_file() {
+    let disk = Disk::on_disk();
+    let stack = disk.stack();
+    stack.snap("a");
+    stack.put(0..8, 1);
+    stack.delete(&named("a")).unwrap();
+    std::fs::remove_file(disk.dir.join(crate::DATA_FILE)).unwrap();
+    let error = stack.merge_step(&|| false).unwrap_err();
+    assert!(error.to_string().contains("data was deleted or replaced"), "{error}");
+    assert_eq!(stack.bytes_to_merge(), BLOCK_BYTES);
+}
+
+#[test]
 fn removal_from_a_layer_keeps_the_rest_of_a_marked_block() {
     let disk = Disk::in_memory();
     let stack = disk.stack();
