@@ -82,6 +82,12 @@ fn verb_behind_snapshot_gets_the_right_command_unless_a_disk_has_that_name() {
 }
 
 #[test]
+fn clone_of_a_disk_without_a_snapshot_gets_the_right_commands() {
+    let host = Host::with_disk("--size 1M");
+    host.fails(2, "disk add vm-2 --from vm-1", "run `sealblk disk snapshot vm-1@NAME`");
+}
+
+#[test]
 fn going_back_deletes_the_twins_of_a_served_disk_unless_its_marks_need_them() {
     let host = Host::with_disk("--size 1M");
     host.run("disk snapshot vm-1@monday");

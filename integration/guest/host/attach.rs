@@ -75,7 +75,7 @@ fn wrapped_key_brings_a_disk_back_and_goes_with_its_volume() {
     host.add_with_content("s", MEMBERS, "image");
     assert_eq!(host.wrapped_keys(), "");
     host.run(WRAPPING_KEY_BY_HAND);
-    assert!(host.run(ATTACH).contains("and wrapped beside the view"));
+    assert!(host.run(ATTACH).contains("and wrapped for the other hosts"));
     let first = host.id_of("s");
     assert_eq!(host.wrapped_keys(), format!("{first}.json\n"));
 
@@ -115,7 +115,7 @@ fn wrapped_key_brings_a_disk_back_and_goes_with_its_volume() {
 fn other_wrapping_key_loses_no_key(host: &Host) {
     host.run(&format!("rm {WRAPPING_KEY} && sealblk key generate --output {WRAPPING_KEY}"));
     let record = host.run("cat /srv/views/keys/*");
-    assert!(!host.run(ATTACH).contains("and wrapped beside the view"));
+    assert!(!host.run(ATTACH).contains("and wrapped for the other hosts"));
     assert!(host.run(DETACH).contains("stays, as it may be the only copy"));
     host.run(&format!("mv {KEY} /srv/saved"));
     assert!(host.fail(ATTACH).contains("needs the file with the wrapping key"));

@@ -13,7 +13,7 @@ use crate::cli::volume::set::Switch;
 use crate::cli::{CliError, output, size, usage};
 use disk_format::SectorSize;
 use host_disks::add::{AddRequest, Added, Origin, add};
-use host_disks::error::UsageError;
+use host_disks::error::{DiskError, UsageError};
 use host_disks::{Host, Root};
 use manager::SnapshotRef;
 use manager::site::hosts::HostSite;
@@ -101,6 +101,9 @@ pub(in crate::cli) fn copy_count(text: &str) -> Result<usize, String> {
 
 pub fn run(args: &AddArgs) -> Result<(), CliError> {
     let host = this_host();
+    if let Some(parent) = args.disk_named_as_image(&host) {
+        return Err(DiskError::from(UsageError::ParentWithoutSnapshot { parent }).into());
+    }
     let request = AddRequest {
         name: args.name.clone(),
         size_bytes: args.size,
@@ -141,6 +144,13 @@ fn warn_of_parents_key(host: &host_disks::Host, parent: &str, clone: &DiskName) 
 }
 
 impl AddArgs {
+    /// The disk that `--from` names, if no image has that name.
+    fn disk_named_as_image(&self, host: &Host) -> Option<DiskName> {
+        let Some(Origin::Image(image)) = &self.from else { return None };
+        let name = image.to_str()?.parse().ok()?;
+        (!image.exists() && host.read_disk(&name).is_ok()).then_some(name)
+    }
+
     /// The number of copies for which the command chooses nodes. A clone stays with its parent unless told otherwise.
     fn copies_on(&self, host: &Host) -> Result<Option<usize>, CliError> {
         let is_clone = matches!(self.from, Some(Origin::Snapshot(_)));
@@ -204,7 +214,7 @@ fn report(request: &AddRequest, added: &Added, root: &Root) -> String {
 
 /// Completes the line with a disk's key file.
 pub(super) fn wrapped_at(is_replicated: bool) -> &'static str {
-    if is_replicated { ", and wrapped beside the view" } else { ", and wrapped with the volume" }
+    if is_replicated { ", and wrapped for the other hosts" } else { ", and wrapped with the volume" }
 }
 
 pub(super) const NOT_WRAPPED: &str =

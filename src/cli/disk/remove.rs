@@ -193,7 +193,7 @@ fn describe_volume(disk: &DiskFile) -> String {
 fn describe_key(key: &KeyFate) -> String {
     match key {
         KeyFate::Deleted(file) => file.display().to_string(),
-        KeyFate::OnlyWrapped(file) => format!("{} is deleted; the wrapped key beside the view stays", file.display()),
+        KeyFate::OnlyWrapped(file) => format!("{} is deleted; the site keeps the key, wrapped", file.display()),
         KeyFate::Outdated(file) => format!("{} is deleted, as the disk has got a new key", file.display()),
         KeyFate::Stays(KeyKept::Untouched) => "stays".to_owned(),
         KeyFate::Stays(KeyKept::AsAsked(file)) => format!("{} stays", file.display()),

@@ -75,7 +75,7 @@ const EXPORT_EXAMPLES: &str = "  \
 pub fn import(args: &ImportArgs) -> Result<(), CliError> {
     let handle = args.volume.resolve_content(&args.disk.disk)?;
     overwrite::check_unused(&handle)?;
-    match handle.write_content(|volume| import_into(args, volume.content())) {
+    match handle.write_content(|volume| import_into(args, &handle, volume.content())) {
         Ok(finished) => {
             if let Ok(Kind::Folder(dir)) = handle.kind() {
                 recheck_lost(dir);
@@ -87,7 +87,7 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
     }
 }
 
-fn import_into(args: &ImportArgs, content: &mut dyn Target) -> Result<(), CliError> {
+fn import_into(args: &ImportArgs, volume: &Handle, content: &mut dyn Target) -> Result<(), CliError> {
     let file = open_image(&args.file).map_err(open_error(&args.file))?;
     let size_bytes = content.volume().size_bytes();
     let start = (&file).stream_position().ok();
@@ -112,7 +112,6 @@ fn import_into(args: &ImportArgs, content: &mut dyn Target) -> Result<(), CliErr
     }
     let Imported { length_bytes, format } = imported?;
     let length = size::exact(length_bytes);
-    let volume = content.volume().location();
     output::show(&format!("imported {length} from {} ({format}) into {volume}\n", args.file.display()))
 }
 

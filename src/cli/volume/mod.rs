@@ -71,7 +71,7 @@ pub enum VolumeCommand {
     RemoveMember(RemoveMemberArgs),
     /// Move a copy to another node. The old copy stays until the new copy is in sync
     Move(MoveArgs),
-    /// Read all of a disk to find damage, compare its copies, and repair those that are wrong
+    /// Read all of a disk to find damage, and compare its copies. With --repair, repair those that are wrong
     Scrub(ScrubArgs),
     /// Find damage: the earlier name of `scrub`
     #[command(hide = true)]

@@ -186,7 +186,7 @@ fn what_to_check(dir: &Path, empty: Option<&Path>) -> String {
             empty.display()
         ),
         None if has_spare(dir) && !is_interrupted(dir) => format!("its volume.json is missing: {RESTORE_SPARE}"),
-        None => "check the path, or create one with `sealblk volume create`".to_owned(),
+        None => "check the path, see `sealblk disk list`, or create one with `sealblk volume create`".to_owned(),
     }
 }
 

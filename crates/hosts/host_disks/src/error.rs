@@ -105,6 +105,10 @@ pub enum UsageError {
     SocketName,
     #[error("a volume of a cluster has its clones there: see `sealblk volume clone`")]
     ParentInCluster,
+    #[error(
+        "a clone is made from a snapshot: run `sealblk disk snapshot {parent}@NAME`, and give --from {parent}@NAME"
+    )]
+    ParentWithoutSnapshot { parent: DiskName },
     #[error("a clone has the sectors of its parent: leave --sector-size out")]
     SectorSizeOfClone,
     #[error("an image has no key: leave --source-key out")]

@@ -253,5 +253,5 @@ fn unfit(snapshot: &str, reason: &str) -> ManagerError {
 
 const NOT_ENCRYPTED: &str = "that volume is not encrypted: use `sealblk disk export` and `import`";
 const NO_SNAPSHOTS: &str =
-    "that volume has no snapshots, and gets none unless it is encrypted: see `sealblk disk snapshot`";
+    "that volume has no snapshots: `sealblk disk snapshot` takes one, if the volume is encrypted";
 const READS_IMAGE: &str = "that still reads its image on one node: run `sealblk disk fill` for it first";
