@@ -38,6 +38,11 @@ impl Change {
         Change { remark: Some(remark.to_owned()), ..Change::set(name, value) }
     }
 
+    /// Whether the change gives the setting `name` a value.
+    pub fn sets(&self, name: &str) -> bool {
+        self.name == name && self.value.is_some() && self.remark.is_none()
+    }
+
     fn is_proposal(&self) -> bool {
         self.value.is_some() && self.remark.is_some()
     }

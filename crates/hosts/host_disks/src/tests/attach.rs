@@ -40,6 +40,16 @@ fn killed_detach_is_finished_by_the_same_command_and_loses_no_key() {
 }
 
 #[test]
+fn disk_with_a_new_key_gets_its_serial_number_once() {
+    let world = World::in_site().with_disk();
+    world.rekey("a").unwrap();
+    world.detach("a").unwrap();
+    world.attach("a").unwrap();
+    let settings = fs::read_to_string(world.path("etc/sealblk/disks/a.yaml")).unwrap();
+    assert_eq!(settings.matches("serial:").count(), 1, "{settings}");
+}
+
+#[test]
 fn attach_that_fails_leaves_nothing() {
     let world = with_detached_disk();
     let before = world.files();
