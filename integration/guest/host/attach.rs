@@ -28,7 +28,7 @@ fn disk_is_attached_with_its_key_and_leaves_a_running_machine_alone() {
         ("s", "names no `wrapping-key`"),
         ("s --key file:/srv/wrong", "this is not the key of disk s"),
         ("s --no-encryption", "is encrypted"),
-        ("t", "no replicated volume of that name"),
+        ("t", "no replicated disk of that name"),
     ] {
         let said = host.fail(&format!("sealblk disk attach {arguments}"));
         assert!(said.contains(error), "{arguments}: {said}");

@@ -50,8 +50,7 @@ fn rekey_keeps_the_old_volume_while_its_clone_has_fewer_copies() {
     let host = Host::with_replicas();
     host.add_with_content("s", MEMBERS, "first");
     let old_copy = host.run("ls -d /srv/b/*/").trim().to_owned();
-    assert!(host.is_killed_at("socketpair", 1, REKEY));
-    let new_copy = host.run(&format!("ls -d /srv/b/*/ | grep --invert-match {old_copy}"));
+    let new_copy = host.kill_rekey_with_clone(&format!("ls -d /srv/b/*/ | grep --invert-match {old_copy}"));
     host.run(&format!("systemctl stop node-b && rm --recursive {new_copy}"));
     host.start_replica("b", 7421);
 
@@ -121,14 +120,14 @@ fn kill_at_each_call(host: &Host, system_call: &str, step: usize) {
 fn rekey_goes_on_with_its_clone_unless_the_guest_has_discarded_sectors() {
     let host = Host::with_package();
     host.add_with_content("s", "", "image");
-    let clone = || host.run("sealblk volume info /var/lib/sealblk/s.rekey-* | head -n 1");
-    host.kill_rekey_with_clone();
-    let first = clone();
+    let find_clone = "sealblk volume info /var/lib/sealblk/s.rekey-*";
+    let clone = host.kill_rekey_with_clone(find_clone);
+    assert!(clone.contains("origin"), "{clone}");
     assert!(host.fail("sealblk disk remove s --yes").contains("`sealblk disk rekey s` has not ended"));
     host.run("sealblk disk rekey s");
-    assert_eq!(host.run("sealblk volume info s | head -n 1"), first);
+    assert_eq!(host.run("sealblk volume info s").lines().next(), clone.lines().next());
 
-    host.kill_rekey_with_clone();
+    assert!(host.kill_rekey_with_clone(find_clone).contains("origin"));
     host.run("systemctl start sealblk@s");
     let mut guest = Guest::connect(&host.path("run/sealblk/s"));
     assert_eq!(guest.ranges(WRITE_ZEROES, &[(0, 2048, 1)]), OK);
@@ -222,11 +221,20 @@ impl Host {
         wait_until("no machine", || self.run(&format!("sealblk volume status {name}")).contains("none is connected"));
     }
 
-    /// Leaves a change of key whose clone is made, and not filled yet.
-    fn kill_rekey_with_clone(&self) {
-        // The fill begins with a handler for signals, which needs a pair of sockets.
-        assert!(self.is_killed_at("socketpair", 1, REKEY));
-        assert!(self.run("sealblk volume info /var/lib/sealblk/s.rekey-*").contains("origin"));
+    /// Leaves a change of key whose clone is made, and not filled yet. Returns the output of `find_clone`, a command that fails
+    /// without a clone.
+    fn kill_rekey_with_clone(&self, find_clone: &str) -> String {
+        // Each claim and each fill begins to listen on a socket.
+        let mut call = 1;
+        loop {
+            assert!(self.is_killed_at("listen", call, REKEY), "no call has left a clone");
+            let found = self.command(find_clone).output().unwrap();
+            if found.status.success() {
+                return String::from_utf8(found.stdout).unwrap();
+            }
+            self.run("sealblk disk rekey s --cancel || true");
+            call += 1;
+        }
     }
 
     /// Serves the disk `s` as node-b would: as the service `sealblk@second`, whose settings this host does not see.
