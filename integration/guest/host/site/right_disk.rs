@@ -214,6 +214,29 @@ fn settings_follow_a_disk_and_an_image_is_named_while_it_is_needed() {
 }
 
 #[test]
+fn paused_guest_on_a_silent_host_outlasts_the_fill_of_its_clone() {
+    let site = Site::of_three();
+    site.run(A, "sealblk disk add golden --size 4M && echo image | sealblk disk import golden - --raw");
+    site.run(A, "sealblk disk snapshot golden@v1 && sealblk disk add vm --from golden@v1");
+    site.run(B, "sealblk disk attach vm");
+    let mut guest = Guest::connect(&site.socket(B, "vm"));
+    guest.stay();
+    guest.write(1 << 20, &[7; 4096]);
+    guest.pause();
+    let refusal = site.fail(A, "sealblk disk fill vm");
+    assert!(refusal.contains("is served on node node-b"), "{refusal}");
+
+    site.run(B, "systemctl stop sealblk-upkeep");
+    let refusal = site.fail(A, "sealblk disk fill vm --without-origin --yes");
+    assert!(refusal.contains("shut its VM down"), "{refusal}");
+    site.run(A, "sealblk disk fill vm");
+    patiently("status without the origin", || !site.run(B, "sealblk disk status vm").contains("golden"));
+    guest.resume();
+    assert!(guest.read(0, 4096).starts_with(b"image\n"));
+    assert_eq!(guest.read(1 << 20, 4096), [7; 4096]);
+}
+
+#[test]
 fn existing_vm_is_brought_over() {
     let site = Site::with_libvirt(&[A]);
     site.set_up();

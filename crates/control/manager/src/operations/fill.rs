@@ -63,7 +63,7 @@ pub fn fill<E: From<ManagerError>>(
             Answer::NoMachine => {}
         }
     }
-    let Some(origin) = origin_to_fill(volume, process.is_some())? else {
+    let Some(origin) = origin_to_fill(volume, remedy, process.is_some())? else {
         tell_process(process.as_deref());
         return Ok(());
     };
@@ -182,7 +182,7 @@ fn tell_process(process: Option<&Path>) {
 
 /// Reads the origin of a clone, and checks that this process may fill the clone. `is_idle_here` says that a process
 /// of this host serves the clone and has no machine.
-fn origin_to_fill(volume: &Handle, is_idle_here: bool) -> Result<Option<Origin>, ManagerError> {
+fn origin_to_fill(volume: &Handle, remedy: Remedy, is_idle_here: bool) -> Result<Option<Origin>, ManagerError> {
     match volume.kind()? {
         Kind::Folder(dir) => {
             let Some(origin) = read_list(dir)?.origin().cloned() else { return Ok(None) };
@@ -195,7 +195,7 @@ fn origin_to_fill(volume: &Handle, is_idle_here: bool) -> Result<Option<Origin>,
         Kind::Copies(replicated) => {
             let view = replicated.view()?;
             let Some(origin) = view.origin.as_deref() else { return Ok(None) };
-            check_no_other_writer(volume, replicated, &view, is_idle_here)?;
+            check_no_other_writer(volume, replicated, &view, remedy, is_idle_here)?;
             Ok(Some(origin.clone()))
         }
     }
@@ -206,6 +206,7 @@ fn check_no_other_writer(
     volume: &Handle,
     replicated: &Replicated,
     view: &View,
+    remedy: Remedy,
     is_idle_here: bool,
 ) -> Result<(), ManagerError> {
     let host = replicated.host()?;
@@ -215,6 +216,8 @@ fn check_no_other_writer(
     }
     let may_have_machine = match replicated.availability(view)? {
         Availability::Running => true,
+        // A host that is silent counts as having no machine. Only a loan is harmless if that is wrong.
+        Availability::AtRest if remedy == Remedy::GiveUpOrigin => true,
         Availability::AtRest => {
             let machines = SiteMachines { views: replicated.views(), tls: host.tls, volume: replicated.id };
             // Only in a site can the writer's host be asked.
@@ -225,6 +228,8 @@ fn check_no_other_writer(
     if may_have_machine {
         let advice = if replicated.object().is_some() {
             "stop its pod, and give the command again"
+        } else if remedy == Remedy::GiveUpOrigin {
+            "shut its VM down, and give the command there"
         } else {
             "give the command there while a VM runs, or stop that process"
         };
@@ -268,7 +273,7 @@ impl Fill<'_> {
     fn copies(&mut self, opened: Opened) -> Result<(), ManagerError> {
         let location = opened.volume.location().clone();
         // A guest must not go on after a part of its disk was given up. After a loan it would.
-        let claimed = if self.remedy == Remedy::GiveUpOrigin { opened.claim()? } else { opened.borrow()? };
+        let claimed = if self.remedy == Remedy::GiveUpOrigin { opened.claim_to_write()? } else { opened.borrow()? };
         if self.remedy == Remedy::GiveUpOrigin {
             claimed.snapshots().void_tickets().map_err(|error| not_filled(&location, error))?;
         }

@@ -70,6 +70,10 @@ impl Process for Answers {
     fn status(&self) -> Result<Option<ReplicationStatus>, Failure> {
         let inner = self.0.upgrade().ok_or("this process is stopping")?;
         let (_, view) = inner.load()?;
+        if view.origin.is_none() {
+            // Another host may have filled the clone.
+            inner.plan.volume.follow_origin(None)?;
+        }
         let writes = inner.check_fence(&view).err().map(|fence| format!("fail, as {fence}"));
         Ok(Some(ReplicationStatus { source: StatusSource::Standby, writes, ..ReplicationStatus::of_store(&view) }))
     }
