@@ -144,6 +144,7 @@ fn deleted_files_outlast_a_pause_and_are_rescued() {
         let holder = LockHolder::read(volume.directory()).unwrap().unwrap();
         let file = volume.directory().join(name);
         fs::remove_file(&file).unwrap();
+        fail(Command::new(sealblk_program()).args(["volume", "delete-snapshot"]).arg(served.socket()).arg("a"));
         guest.write(0, &pattern(3, MIB));
 
         guest.pause();

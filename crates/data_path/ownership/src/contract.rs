@@ -201,7 +201,7 @@ pub enum ClaimError {
     /// This process keeps deleted files open, which may have the only good data.
     #[error(
         "files of the volume were deleted or replaced while it was served, and stay open for their rescue until \
-         `sealblk serve` starts again"
+         `sealblk serve` starts again: see docs/failures/what-happens.md"
     )]
     Unlinked,
     /// The guest resumes, and another guest may have changed the disk meanwhile.

@@ -108,7 +108,7 @@ problems! {
     /// Files of a disk were deleted or replaced under its process, as by a restore of files.
     FilesUnlinked { disk: String } => NotServed,
         "its process writes to files that were deleted or replaced, and that the next process will not find",
-        "sealblk disk status {disk}    # first save the data through a VM that still runs; a restart of the service then takes the files that are there now";
+        "sealblk disk status {disk}    # first rescue them as docs/failures/what-happens.md says; a restart of the service then takes the files that are there now";
     /// A VM of libvirt runs, and is not connected to its disk.
     VmWithoutDisk { disk: String, vm: String } => NotServed,
         "the VM {vm} runs, and is not connected to it",

@@ -37,9 +37,10 @@ impl LayerFile {
         LayerFile { layer, sectors, marks, durability: Durability::default() }
     }
 
-    /// Whether the file of the sectors has no name any more.
+    /// Whether the sectors or the marks are only in files that have no name any more.
     pub(super) fn is_deleted(&self) -> bool {
-        rustix::fs::fstat(&self.sectors).is_ok_and(|status| status.st_nlink == 0)
+        let are_sectors_deleted = rustix::fs::fstat(&self.sectors).is_ok_and(|status| status.st_nlink == 0);
+        are_sectors_deleted || self.marks.as_ref().is_some_and(Marks::are_deleted)
     }
 
     /// Reads sectors of this file alone. `bytes` must be aligned for direct I/O.

@@ -355,6 +355,11 @@ impl Marks {
         Ok(pages)
     }
 
+    /// Whether no file with the marks has a name any more.
+    pub(super) fn are_deleted(&self) -> bool {
+        self.first.is_missing() && self.twin().is_none_or(|twin| twin.file.is_missing())
+    }
+
     fn twin(&self) -> Option<&Twin> {
         self.twin.as_ref().filter(|twin| !twin.is_given_up())
     }

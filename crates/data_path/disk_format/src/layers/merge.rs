@@ -442,7 +442,7 @@ impl Stack {
 /// Fails if a file of a merge is deleted. Somebody may be rescuing that file, and would miss what is merged meanwhile.
 fn check_linked(files: &Files, upper: usize) -> io::Result<()> {
     let Some(deleted) = files.open[upper - 1..=upper].iter().find(|file| file.is_deleted()) else { return Ok(()) };
-    Err(io::Error::other(format!("{} was deleted or replaced", deleted.sectors.path().display())))
+    Err(io::Error::other(format!("{} or its marks were deleted or replaced", deleted.sectors.path().display())))
 }
 
 /// The first chunk from `chunk` on in which a file may have sectors or marks. The search ends after [`GAP_CHUNKS`].

@@ -260,7 +260,7 @@ impl Stack {
         lasting.any(is_unlinked) && Arc::ptr_eq(&files, &self.now().files)
     }
 
-    /// Whether closing the stack would free the sectors of a layer above the lowest one.
+    /// Whether closing the stack would free the sectors or the marks of a layer above the lowest one.
     pub fn has_deleted_layer(&self) -> bool {
         let files = self.now().files;
         // A merge takes its file off the list before it deletes that file.

@@ -406,6 +406,13 @@ impl Answers {
         let Some(changes) = &self.changes else {
             return Err(ClaimError::Failed("this process cannot do that".into()).into());
         };
+        // The guest could not go on after its queues have stopped for the change.
+        if self.volume.stack_with_deleted_layer().is_some() {
+            return Err(ClaimError::Unlinked.into());
+        }
+        if let Some(store) = self.volume.store() {
+            store.check_identity().map_err(|error| ClaimError::Failed(error.into()))?;
+        }
         changes.ask(change)
     }
 

@@ -60,15 +60,19 @@ fn layers_read_the_same_before_and_after_a_merge() {
 
 #[test]
 fn nothing_is_merged_into_a_deleted_file() {
-    let disk = Disk::on_disk();
-    let stack = disk.stack();
-    stack.snap("a");
-    stack.put(0..8, 1);
-    stack.delete(&named("a")).unwrap();
-    std::fs::remove_file(disk.dir.join(crate::DATA_FILE)).unwrap();
-    let error = stack.merge_step(&|| false).unwrap_err();
-    assert!(error.to_string().contains("data was deleted or replaced"), "{error}");
-    assert_eq!(stack.bytes_to_merge(), BLOCK_BYTES);
+    for (snapshot, files) in [("a", &["data"][..]), ("b", &["layers/1.marks", "layers/1.marks.twin"])] {
+        let disk = Disk::on_disk();
+        let stack = disk.stack();
+        for name in ["a", "b"] {
+            stack.snap(name);
+            stack.put(0..8, 1);
+        }
+        stack.delete(&named(snapshot)).unwrap();
+        files.iter().for_each(|file| std::fs::remove_file(disk.dir.join(file)).unwrap());
+        let error = stack.merge_step(&|| false).unwrap_err();
+        assert!(error.to_string().contains("were deleted or replaced"), "{error}");
+        assert_eq!(stack.bytes_to_merge(), BLOCK_BYTES);
+    }
 }
 
 #[test]
