@@ -185,12 +185,13 @@ impl<'a> Attachment<'a> {
         let stolen = StolenKeys::of(self.host)?.wrapping;
         let shared = shared_settings::changes_for(volume.options(), self.id, key.map(|key| &key.key), &stolen)?;
         let is_serial_shared = shared.iter().any(|change| change.sets("serial"));
+        let unshared_serial = if is_serial_shared { None } else { serial.as_deref() };
         let settings = NewSettings {
             name: &self.name,
             place: Place::Copies(self.id),
             socket_group: self.request.socket_group.as_deref().or(default_group()),
             key: key.map(|key| key.source.as_str()),
-            serial: serial.as_deref().filter(|_| !is_serial_shared),
+            serial: unshared_serial,
         };
         settings.write_with(self.host, &shared)?;
         let started = self.store_key_and_start(volume, key.map(|key| &key.key), wrapped_keys, serial.as_deref());

@@ -216,7 +216,7 @@ fn check_no_other_writer(
     }
     let may_have_machine = match replicated.availability(view)? {
         Availability::Running => true,
-        // A host that is silent counts as having no machine. Only a loan is harmless if that is wrong.
+        // Giving the origin up would end a paused machine, and a host that is silent may have one.
         Availability::AtRest if remedy == Remedy::GiveUpOrigin => true,
         Availability::AtRest => {
             let machines = SiteMachines { views: replicated.views(), tls: host.tls, volume: replicated.id };
